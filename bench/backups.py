@@ -12,14 +12,14 @@ from threading import Thread
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from tests.harness.memory_bucket import MemoryBucket
-from trioetcd.backup.archive import Manifest, Summary, encode_record
-from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
-from trioetcd.backup.stores import Cipher
 from trioetcd.cli.files.etcd_files import write_snapshot
-from trioetcd.standby.snapshots import path_of, read_position
 from trioetcd.storage.changes import Changes, Put, Revision, apply_changes
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.machine import StateMachine
+from trioetcd.tools.backup.archive import Manifest, Summary, encode_record
+from trioetcd.tools.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
+from trioetcd.tools.backup.stores import Cipher
+from trioetcd.tools.standby.snapshots import path_of, read_position
 
 VALUE_BYTES = 4608  # the mean size in the `update` workload
 SEGMENT_MS = 10_000

@@ -1,6 +1,6 @@
 """The cost of many JSON watchers of one key, which two clients write at the same moment.
 
-This shows the full cost of the gaps in `trioetcd/frontend/line_gaps.py`, because every watcher needs one, and the
+This shows the full cost of the gaps in `trioetcd/frontend/http/line_gaps.py`, because every watcher needs one, and the
 writes are rare enough for their budget. An operation is one event at one watcher. Its latency includes the put.
 """
 

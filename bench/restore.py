@@ -35,9 +35,9 @@ from tests.harness.object_storage import (
     s3_server,
 )
 from tests.harness.servers import REPOSITORY
-from trioetcd.backup.archive import format_time
-from trioetcd.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
-from trioetcd.backup.stores.encryption import encrypt_to
+from trioetcd.tools.backup.archive import format_time
+from trioetcd.tools.backup.archive_writer import SEGMENT_BYTES, GenerationWriter
+from trioetcd.tools.backup.stores.encryption import encrypt_to
 
 DATA_BYTES = 1_000_000_000
 SEGMENTS = 2160  # six hours

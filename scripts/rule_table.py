@@ -1,13 +1,13 @@
-"""Generates the table of rules in node/standing/DESIGN.md. Run `python -m scripts.rule_table`."""
+"""Generates the table of rules in node/identity/DESIGN.md. Run `python -m scripts.rule_table`."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
-from trioetcd.node.standing.rules import RULES, Rule
+from trioetcd.node.identity.rules import RULES, Rule
 
-PAGE = Path(__file__).parents[1] / "trioetcd/node/standing/DESIGN.md"
+PAGE = Path(__file__).parents[1] / "trioetcd/node/identity/DESIGN.md"
 _HEADER = "| Rule | Scenario | Exact conditions | This member's verdict |\n|---|---|---|---|\n"
 
 

@@ -1,6 +1,6 @@
 """However a call or a stream ends, no reference cycle keeps its request or its connection at the server alive.
 
-Full collections are rare in a member, in a proxy and in any program with a large heap (`trioetcd/garbage.py`).
+Full collections are rare in a member, in a proxy and in any program with a large heap (`trioetcd/util/gc_tuning.py`).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trioetcd.delays import DoublingDelay
+from trioetcd.util.delays import DoublingDelay
 
 
 def test_a_delay_doubles_up_to_its_limit_and_starts_again_after_a_reset() -> None:

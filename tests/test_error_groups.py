@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from trioetcd.error_groups import first_error, leaves, sole_error
+from trioetcd.util.error_groups import first_error, leaves, sole_error
 
 
 def test_nested_groups_are_unwrapped_by_one_level_or_completely() -> None:

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from trioetcd import garbage
+from trioetcd.util import gc_tuning
 
 PROGRAM = """
 import gc, sys
-from trioetcd import garbage
+from trioetcd.util import gc_tuning
 
 def full_collections_during(leak):
     before, recent = gc.get_stats()[2]["collections"], []
@@ -23,8 +23,8 @@ def full_collections_during(leak):
     return gc.get_stats()[2]["collections"] - before
 
 live = [[] for _ in range(int(sys.argv[1]))]
-garbage.THRESHOLDS = (100, 1, 200)
-garbage.settle()
+gc_tuning.THRESHOLDS = (100, 1, 200)
+gc_tuning.settle()
 gc.collect()
 print(full_collections_during(leak=False) > 0, full_collections_during(leak=True) > 0)
 """
@@ -49,9 +49,9 @@ def test_the_proxys_settings_do_not_defer_the_collection_of_old_cycles() -> None
 
 
 def test_free_lists_are_cleared_once_after_a_large_heap_has_become_small(monkeypatch):
-    free_lists, collected = garbage.FreeLists(), []
-    monkeypatch.setattr(garbage.gc, "collect", lambda: collected.append(blocks))
+    free_lists, collected = gc_tuning.FreeLists(), []
+    monkeypatch.setattr(gc_tuning.gc, "collect", lambda: collected.append(blocks))
     for blocks in (200_000, 150_000, 4_000_000, 1_000_000, 200_000, 200_000):
-        monkeypatch.setattr(garbage.sys, "getallocatedblocks", lambda blocks=blocks: blocks)
+        monkeypatch.setattr(gc_tuning.sys, "getallocatedblocks", lambda blocks=blocks: blocks)
         free_lists.clear_if_due()
     assert collected == [200_000]

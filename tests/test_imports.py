@@ -12,7 +12,12 @@ import pytest
 RARE = {
     *("asyncio", "cryptography", "decimal", "dns", "email", "html", "http.client", "importlib.metadata", "jwt"),
     *("multiprocessing", "prometheus_client", "rich", "trioetcd.api.json_codec.general", "unittest", "yaml"),
-    *("trioetcd.frontend.pprof", "trioetcd.frontend.ui", "trioetcd.frontend.v2", "trioetcd.node.monitoring.collector"),
+    *(
+        "trioetcd.frontend.http.pprof",
+        "trioetcd.frontend.ui",
+        "trioetcd.frontend.v2",
+        "trioetcd.node.monitoring.collector",
+    ),
 }
 OF_MEMBERS = {"plyvel", "structlog", "trioetcd.config", "trioetcd.node", "trioetcd.raft", "trioetcd.storage"}
 OF_JSON_AND_TLS = {"h11", "msgspec", "trioetcd.net.http11", "trioetcd.net.tls.contexts"}

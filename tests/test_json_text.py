@@ -7,7 +7,7 @@ from http import HTTPStatus
 
 import pytest
 
-from trioetcd import json_text
+from trioetcd.util import json_text
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b'"\xff"', b"1e999", b"[" * 1_000_000], ids=lambda text: repr(text[:6]))

@@ -10,7 +10,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.net.http11 import ClientConnection
@@ -18,6 +17,7 @@ from trioetcd.node.calls import ANYONE
 from trioetcd.nursery_server import GRACE_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember, open_client
+from trioetcd.util import json_text
 
 LEVELS = (
     ("clients", ("ClientListener.run",)),

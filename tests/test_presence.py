@@ -1,4 +1,4 @@
-"""The queries of `trioetcd.presence` agree with the standard library, except that they raise errors."""
+"""The queries of `trioetcd.util.file_checks` agree with the standard library, except that they raise errors."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from trioetcd import presence
+from trioetcd.util import file_checks
 
 QUERIES: dict[Callable[[Path], object], Callable[[Path], object]] = {
-    presence.exists: Path.exists,
-    presence.is_directory: Path.is_dir,
-    presence.is_file: Path.is_file,
-    presence.is_socket: Path.is_socket,
-    presence.is_symlink: Path.is_symlink,
-    presence.is_mount: os.path.ismount,
-    presence.real_path: Path.resolve,
-    partial(presence.matching, pattern="*.wal"): lambda path: sorted(path.glob("*.wal")),
+    file_checks.exists: Path.exists,
+    file_checks.is_directory: Path.is_dir,
+    file_checks.is_file: Path.is_file,
+    file_checks.is_socket: Path.is_socket,
+    file_checks.is_symlink: Path.is_symlink,
+    file_checks.is_mount: os.path.ismount,
+    file_checks.real_path: Path.resolve,
+    partial(file_checks.matching, pattern="*.wal"): lambda path: sorted(path.glob("*.wal")),
 }
 NAMES = ("/", "folder", "folder/a.wal", "folder/a.wal/below", "missing", "missing/deeper/../x", "link", "link/new")
 
@@ -34,14 +34,14 @@ def test_answers_are_those_of_the_standard_library(tmp_path: Path, monkeypatch: 
     Path("dangling").symlink_to("link/gone")
     for path in map(Path, (*NAMES, "dangling", "dangling/below", "missing/../link")):
         assert [query(path) for query in QUERIES] == [standard(path) for standard in QUERIES.values()], path
-    assert not presence.exists(Path("null\0"))
+    assert not file_checks.exists(Path("null\0"))
 
 
 def test_a_doubled_leading_slash_leads_to_the_same_real_path(tmp_path: Path) -> None:
     """`$ROOT/data` is spelled like this if ROOT is `/`, and callers compare the results."""
     (tmp_path / "link").symlink_to(f"/{tmp_path}/data")
     for path in (Path(f"/{tmp_path}/data"), tmp_path / "link"):
-        assert presence.real_path(path) == tmp_path.resolve() / "data"
+        assert file_checks.real_path(path) == tmp_path.resolve() / "data"
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.ESTALE, errno.EACCES, errno.ELOOP], ids=errno.errorcode.get)

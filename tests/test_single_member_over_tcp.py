@@ -23,7 +23,7 @@ from trioetcd.net.http11 import ClientConnection, ServerGone
 from trioetcd.net.http11.reaper import _SWEEP_SECONDS
 from trioetcd.net.sockets import LeanSocketStream
 from trioetcd.node.environment import Environment
-from trioetcd.storage.filesystem import DiskFailure
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember

@@ -21,12 +21,11 @@ import trio
 
 from trioetcd.assembly.member import make_hash_fetcher
 from trioetcd.config import MemberConfig, StartRefused, with_service_stop
-from trioetcd.error_groups import first_error, sole_error
 from trioetcd.node.auth.founding import load_password
 from trioetcd.node.environment import Environment
+from trioetcd.node.identity.standing import Yielded
+from trioetcd.node.identity.statement import Statement
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
-from trioetcd.node.standing.reports import Yielded
-from trioetcd.node.standing.statement import Statement
 from trioetcd.node.startup.decision import Action, Decision, Refusal, Replacing
 from trioetcd.node.startup.directory import DataDirectory, Recovered
 from trioetcd.node.startup.found_files import sync_found_files
@@ -34,9 +33,10 @@ from trioetcd.node.startup.joining import peer_urls_to_query
 from trioetcd.node.startup.log_end import is_unused
 from trioetcd.node.startup.marks import explain_stop
 from trioetcd.node.startup.preflight import check_environment
-from trioetcd.parking import cancel_at
-from trioetcd.peer.bootstrapping import ask_peers, decide_start
+from trioetcd.peer.identity.bootstrapping import ask_peers, decide_start
 from trioetcd.raft import LogLost
+from trioetcd.scheduling.waiters import cancel_at
+from trioetcd.util.error_groups import first_error, sole_error
 
 
 async def check_config(config: MemberConfig, environment: Environment) -> MemberConfig:

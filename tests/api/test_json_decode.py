@@ -9,7 +9,7 @@ import pytest
 from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.json_codec import general
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 
 
 def _decode_generally(cls: type, text: bytes) -> object:

@@ -6,7 +6,7 @@ import pytest
 
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 
 CREATE = m.WatchRequest(create_request=m.WatchCreateRequest(key=b"foo"))
 CANCEL = m.WatchRequest(cancel_request=m.WatchCancelRequest(watch_id=1))

@@ -14,7 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.api.large_responses import is_sliced, json_slices, proto_slices
 from trioetcd.api.schema import Encoding
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 
 
 class Stored:

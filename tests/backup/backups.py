@@ -13,20 +13,20 @@ from click.testing import CliRunner
 from tests.harness.memory_bucket import MemoryBucket
 from tests.harness.object_storage import new_key
 from tests.standby.rig import Pair
-from trioetcd.backup.archive import format_time
-from trioetcd.backup.generation import Archive, Generation
-from trioetcd.backup.job import Backup, BackupStatus
-from trioetcd.backup.recording import Schedule
-from trioetcd.backup.stores import Cipher, Store
-from trioetcd.backup.stores.directory import Directory
-from trioetcd.backup.stores.encryption import encrypt_to
 from trioetcd.cli.backup.commands import backup
 from trioetcd.client.blocks import background
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.machine import StateMachine
+from trioetcd.tools.backup.archive import format_time
+from trioetcd.tools.backup.generation import Archive, Generation
+from trioetcd.tools.backup.job import Backup, BackupStatus
+from trioetcd.tools.backup.recording import Schedule
+from trioetcd.tools.backup.stores import Cipher, Store
+from trioetcd.tools.backup.stores.directory import Directory
+from trioetcd.tools.backup.stores.encryption import encrypt_to
 
 
 def hash_of(snapshot: Path) -> int:

@@ -30,12 +30,12 @@ from tests.harness.seeds import run_seeds
 from tests.standby.rig import Pair, open_pair, save_snapshot, start_from
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import decode
-from trioetcd.backup.archive import BackupError
 from trioetcd.client import Compacted, EtcdError, put_op
 from trioetcd.client.blocks import background
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.identity.history import NO_HISTORY
 from trioetcd.testing.simulation import simulate
+from trioetcd.tools.backup.archive import BackupError
 
 
 @contextmanager
@@ -47,8 +47,8 @@ def hidden_identity(*, is_hidden: bool) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         if is_hidden:
-            patch.setattr("trioetcd.backup.recording.fetch_history", fetch_nothing)
-            patch.setattr("trioetcd.backup.job.history_of", lambda _: NO_HISTORY)
+            patch.setattr("trioetcd.tools.backup.recording.fetch_history", fetch_nothing)
+            patch.setattr("trioetcd.tools.backup.job.history_of", lambda _: NO_HISTORY)
         yield
 
 
@@ -56,7 +56,7 @@ def hidden_identity(*, is_hidden: bool) -> Iterator[None]:
 def without_takeover() -> Iterator[None]:
     """Let backups ignore each other, as they do up to release 0.7.0."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("trioetcd.backup.takeover.Takeover._find_newest", lambda _: None)
+        patch.setattr("trioetcd.tools.backup.takeover.Takeover._find_newest", lambda _: None)
         yield
 
 

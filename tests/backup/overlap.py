@@ -28,18 +28,18 @@ from tests.harness.object_storage import new_key
 from tests.harness.seeds import run_seeds
 from tests.standby.history import keys_of
 from tests.standby.rig import Pair, machine_of, open_pair
-from trioetcd.backup.archive import BackupError
-from trioetcd.backup.generation import Archive
-from trioetcd.backup.job import Backup
-from trioetcd.backup.recording import Schedule
-from trioetcd.backup.restore import restore
-from trioetcd.backup.selection import Target, choose
-from trioetcd.backup.stores.bucket import Bucket
-from trioetcd.backup.stores.encryption import decrypt_with, encrypt_to
-from trioetcd.backup.verification import Verification
 from trioetcd.client.blocks import background
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.testing.simulation import simulate
+from trioetcd.tools.backup.archive import BackupError
+from trioetcd.tools.backup.generation import Archive
+from trioetcd.tools.backup.job import Backup
+from trioetcd.tools.backup.recording import Schedule
+from trioetcd.tools.backup.restore import restore
+from trioetcd.tools.backup.selection import Target, choose
+from trioetcd.tools.backup.stores.bucket import Bucket
+from trioetcd.tools.backup.stores.encryption import decrypt_with, encrypt_to
+from trioetcd.tools.backup.verification import Verification
 
 CONDITIONS = ("obeys", "ignores", "rejects")
 STEPS = 40
@@ -177,7 +177,7 @@ def run_overlap(condition: str, step: int, *, is_encrypted: bool, seed: int) -> 
 
     with (
         tempfile.TemporaryDirectory() as folder,
-        patch("trioetcd.backup.stores.bucket.S3Store", return_value=Server(condition)),
+        patch("trioetcd.tools.backup.stores.bucket.S3Store", return_value=Server(condition)),
     ):
         return simulate(main, seed=seed)
 

@@ -25,21 +25,21 @@ from tests.harness.seeds import run_seeds
 from tests.standby.history import History, keys_of
 from tests.standby.rig import Pair
 from tests.standby.simulation import Simulation, run_seed
-from trioetcd.backup.archive import BackupError
-from trioetcd.backup.changelog import Query, read_log
-from trioetcd.backup.generation import Archive, Place
-from trioetcd.backup.job import Backup
-from trioetcd.backup.reader import Patience
-from trioetcd.backup.recording import Schedule
-from trioetcd.backup.restore import restore
-from trioetcd.backup.selection import Point, Target, choose
-from trioetcd.backup.stores import Outage, Piece
-from trioetcd.backup.stores.directory import Directory
-from trioetcd.backup.stores.encryption import decrypt_with, encrypt_to
-from trioetcd.backup.verification import Verification, inspect
 from trioetcd.client.blocks import background
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.testing.member import START_OF_TIME
+from trioetcd.tools.backup.archive import BackupError
+from trioetcd.tools.backup.changelog import Query, read_log
+from trioetcd.tools.backup.generation import Archive, Place
+from trioetcd.tools.backup.job import Backup
+from trioetcd.tools.backup.reader import Patience
+from trioetcd.tools.backup.recording import Schedule
+from trioetcd.tools.backup.restore import restore
+from trioetcd.tools.backup.selection import Point, Target, choose
+from trioetcd.tools.backup.stores import Outage, Piece
+from trioetcd.tools.backup.stores.directory import Directory
+from trioetcd.tools.backup.stores.encryption import decrypt_with, encrypt_to
+from trioetcd.tools.backup.verification import Verification, inspect
 
 
 class FaultyDirectory(Directory):

@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from tests.harness.object_storage import client_environment
-from trioetcd.backup.stores.aws_variables import clean_variables
 from trioetcd.cli.backup.commands import backup
+from trioetcd.tools.backup.stores.aws_variables import clean_variables
 
 
 class EmptyBucket(BaseHTTPRequestHandler):

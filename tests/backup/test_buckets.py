@@ -33,13 +33,13 @@ from tests.harness.object_storage import (
 )
 from tests.harness.servers import cluster_of, running
 from tests.standby.rig import Pair, machine_of
-from trioetcd.backup.archive import BackupError
-from trioetcd.backup.reader import Reader
-from trioetcd.backup.stores import Outage, bucket
-from trioetcd.backup.stores.bucket import Bucket
 from trioetcd.cli.stores import open_store
 from trioetcd.client.blocks import background
-from trioetcd.standby.snapshots import read_position
+from trioetcd.tools.backup.archive import BackupError
+from trioetcd.tools.backup.reader import Reader
+from trioetcd.tools.backup.stores import Outage, bucket
+from trioetcd.tools.backup.stores.bucket import Bucket
+from trioetcd.tools.standby.snapshots import read_position
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -217,7 +217,7 @@ def test_sigterm_stops_a_command_whose_request_is_unanswered(
     """The timeout of a request is raised to a day, so the process exits only if it abandons the request."""
     (member,) = cluster_of("etcd", tmp_path / "source", count=1)
     program = (
-        "import datetime, trioetcd.backup.stores.bucket as bucket, trioetcd.cli.main as cli;"
+        "import datetime, trioetcd.tools.backup.stores.bucket as bucket, trioetcd.cli.main as cli;"
         "bucket._STALL = datetime.timedelta(days=1); cli.main()"
     )
     words = [sys.executable, "-c", program, "backup", command, url]

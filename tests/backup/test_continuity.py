@@ -16,12 +16,12 @@ from trio.testing import MockClock
 from tests.backup.backups import Backups
 from tests.backup.mistakes import hidden_identity, replace_source, run_seed, without_takeover
 from tests.standby.rig import Pair, machine_of, save_snapshot, start_again, stop_all
-from trioetcd.backup.recording import Schedule
-from trioetcd.backup.retention import Now, delete_expired
 from trioetcd.client import connect
 from trioetcd.client.blocks import background
-from trioetcd.standby.source import Source
 from trioetcd.testing.member import _dial
+from trioetcd.tools.backup.recording import Schedule
+from trioetcd.tools.backup.retention import Now, delete_expired
+from trioetcd.tools.standby.source import Source
 
 REPLACED = "wiped, restored or replaced"
 
@@ -145,7 +145,7 @@ async def test_a_redeployment_during_which_two_backups_run_is_not_a_replacement(
 @pytest.fixture
 def racing_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each backup looks for a previous generation before any is complete."""
-    monkeypatch.setattr("trioetcd.backup.job.Backup._read_previous", lambda _: None)
+    monkeypatch.setattr("trioetcd.tools.backup.job.Backup._read_previous", lambda _: None)
 
 
 @pytest.mark.slow
@@ -210,7 +210,7 @@ async def test_a_backup_that_resumes_is_compared_with_what_a_second_one_recorded
     if is_restored:
         await replace_source(pair, older)
     await archive.write(before)
-    monkeypatch.setattr("trioetcd.backup.job.Backup._read_previous", lambda _: remembered)
+    monkeypatch.setattr("trioetcd.tools.backup.job.Backup._read_previous", lambda _: remembered)
     async with archive.recording():
         await archive.write(after)
     output = archive.restore(code=None)

@@ -15,11 +15,11 @@ from trio.testing import MockClock
 from tests.backup.backups import Backups
 from tests.standby.rig import Pair, enable_auth, machine_of, random_write, replicated_state, start_from
 from trioetcd.api import messages as m
-from trioetcd.backup.archive import format_time
-from trioetcd.backup.verification import inspect
 from trioetcd.client import put_op
-from trioetcd.storage.filesystem import DirectoryInUse
+from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.storage.mvcc.store import MvccStore
+from trioetcd.tools.backup.archive import format_time
+from trioetcd.tools.backup.verification import inspect
 
 
 @pytest.fixture

@@ -21,8 +21,8 @@ from tests.backup.backups import Backups, hash_of
 from tests.backup.damage import damage, damaged, every_damage
 from tests.backup.mistakes import hidden_identity, replace_source
 from tests.standby.rig import Pair, machine_of, start_again, stop_all
-from trioetcd.backup.archive import BackupError
 from trioetcd.storage.engine.memory import MemoryEngine
+from trioetcd.tools.backup.archive import BackupError
 
 CHOOSE = "with --generation"
 variants = pytest.mark.parametrize(("has_identity", "is_encrypted"), [(True, True), (False, False)], indirect=True)

@@ -15,10 +15,10 @@ from trio.testing import MockClock
 from tests.backup.backups import Backups
 from tests.harness.object_storage import new_key
 from tests.standby.rig import Pair, machine_of, start_from
-from trioetcd.backup.archive import BackupError
-from trioetcd.backup.stores.directory import Directory
-from trioetcd.backup.stores.encryption import decrypt_with, encrypt_to
 from trioetcd.cli.backup.commands import backup
+from trioetcd.tools.backup.archive import BackupError
+from trioetcd.tools.backup.stores.directory import Directory
+from trioetcd.tools.backup.stores.encryption import decrypt_with, encrypt_to
 
 
 @pytest.fixture
@@ -174,6 +174,6 @@ def test_the_cli_suggests_installing_the_backup_extra_if_pyrage_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    monkeypatch.delitem(sys.modules, "trioetcd.backup.stores.encryption")
+    monkeypatch.delitem(sys.modules, "trioetcd.tools.backup.stores.encryption")
     result = CliRunner().invoke(backup, ["verify", str(tmp_path), "--identity=key"], catch_exceptions=False)
     assert "needs pyrage, from trioetcd[backup]" in result.output

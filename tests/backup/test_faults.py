@@ -19,12 +19,12 @@ from tests.backup.backups import Backups
 from tests.standby.rig import Pair, machine_of
 from tests.standby.steps import limit_bandwidth
 from trioetcd.api import messages as m
-from trioetcd.backup import verification
-from trioetcd.backup.recording import Recording
 from trioetcd.client import put_op
-from trioetcd.standby.replicator import FellBehind
-from trioetcd.standby.source import Source
 from trioetcd.storage.changes import Changes
+from trioetcd.tools.backup import verification
+from trioetcd.tools.backup.recording import Recording
+from trioetcd.tools.standby.replicator import FellBehind
+from trioetcd.tools.standby.source import Source
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from tests.backup.backups import Backups
 from tests.backup.damage import damage, damaged
 from tests.backup.mistakes import hidden_identity
 from tests.standby.rig import Pair, machine_of
-from trioetcd.storage.filesystem import DirectoryInUse
+from trioetcd.storage.disk.filesystem import DirectoryInUse
 
 FIRST = "generation-000001"
 
@@ -24,8 +24,8 @@ FIRST = "generation-000001"
 @pytest.fixture
 async def archive(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> Backups:
     """Minutes pass in these tests, so the source is polled less often."""
-    monkeypatch.setattr("trioetcd.standby.replicator.HEARTBEAT_SECONDS", 2)
-    monkeypatch.setattr("trioetcd.standby.replicator._POLL_SECONDS", 10)
+    monkeypatch.setattr("trioetcd.tools.standby.replicator.HEARTBEAT_SECONDS", 2)
+    monkeypatch.setattr("trioetcd.tools.standby.replicator._POLL_SECONDS", 10)
     await pair.standby.members[0].stop()
     return Backups(pair)
 
@@ -175,7 +175,7 @@ async def test_the_requests_of_the_checks_do_not_grow_with_the_backup(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A listing has a page for each 1,000 files, so the size of a generation is limited too."""
-    monkeypatch.setattr("trioetcd.backup.recording.SEGMENTS_MAX", 70)
+    monkeypatch.setattr("trioetcd.tools.backup.recording.SEGMENTS_MAX", 70)
     store, requests = archive.use_objects(monkeypatch), Counter[str]()
     async with archive.recording(upload_seconds=1):
         await trio.sleep(5)

@@ -12,20 +12,20 @@ from obstore.exceptions import GenericError, PermissionDeniedError
 
 from tests.backup.backups import Backups
 from tests.backup.overlap import CONDITIONS, STEPS, Process, Server, run_overlap
-from trioetcd.backup.archive import Manifest
-from trioetcd.backup.archive_writer import GenerationWriter
-from trioetcd.backup.claim import claim
-from trioetcd.backup.generation import Archive
-from trioetcd.backup.recording import retry
-from trioetcd.backup.stores.bucket import Bucket
-from trioetcd.standby.snapshots import Position
+from trioetcd.tools.backup.archive import Manifest
+from trioetcd.tools.backup.archive_writer import GenerationWriter
+from trioetcd.tools.backup.claim import claim
+from trioetcd.tools.backup.generation import Archive
+from trioetcd.tools.backup.recording import retry
+from trioetcd.tools.backup.stores.bucket import Bucket
+from trioetcd.tools.standby.snapshots import Position
 
 
 @pytest.fixture
 def serve(monkeypatch):
     def serve(condition):
         server = Server(condition)
-        monkeypatch.setattr("trioetcd.backup.stores.bucket.S3Store", lambda *_, **__: server)
+        monkeypatch.setattr("trioetcd.tools.backup.stores.bucket.S3Store", lambda *_, **__: server)
         return server, Bucket("s3://bucket")
 
     return serve

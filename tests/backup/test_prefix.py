@@ -16,10 +16,10 @@ from tests.harness.calls import wait_for
 from tests.harness.servers import lone_member, running
 from tests.process.page import Page
 from tests.standby.rig import Pair, machine_of
-from trioetcd.backup.prefix import SavedKeys, State, make_plan, write_keys
 from trioetcd.cli.backup.commands import backup
 from trioetcd.client import blocking, put_op
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.backup.prefix import SavedKeys, State, make_plan, write_keys
 
 
 async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> dict[bytes, State]:

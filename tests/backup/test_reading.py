@@ -15,10 +15,10 @@ from trio.testing import MockClock
 from tests.backup.backups import Backups
 from tests.harness.memory_bucket import MemoryBucket
 from tests.standby.rig import Pair
-from trioetcd.backup import reader
-from trioetcd.backup.reader import Patience, Reader
-from trioetcd.backup.stores import Outage
 from trioetcd.client import delete_op, put_op
+from trioetcd.tools.backup import reader
+from trioetcd.tools.backup.reader import Patience, Reader
+from trioetcd.tools.backup.stores import Outage
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from tests.backup.backups import Backups
 from tests.harness.object_storage import new_key
 from tests.harness.servers import REPOSITORY
 from tests.standby.rig import Pair, machine_of
-from trioetcd.backup.archive import BackupError
-from trioetcd.backup.stores.encryption import encrypt_to
 from trioetcd.cli.stores import open_store
-from trioetcd.storage.filesystem import DirectoryInUse
+from trioetcd.storage.disk.filesystem import DirectoryInUse
+from trioetcd.tools.backup.archive import BackupError
+from trioetcd.tools.backup.stores.encryption import encrypt_to
 
 
 @pytest.fixture
@@ -193,7 +193,7 @@ async def test_the_extra_that_the_error_names_has_the_missing_package(
         for name in [name for name in sys.modules if name.partition(".")[0] == package]:
             patch.delitem(sys.modules, name)
         patch.setitem(sys.modules, package, None)
-        patch.delitem(sys.modules, f"trioetcd.backup.stores.{importer}", raising=False)
+        patch.delitem(sys.modules, f"trioetcd.tools.backup.stores.{importer}", raising=False)
         patch.setattr(archive, "path", "s3://bucket" if importer == "bucket" else archive.path)
         (extra,) = re.findall(rf"needs {package}, from trioetcd\[(\w+)\]", archive.verify(1))
     extras = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["optional-dependencies"]

@@ -11,9 +11,9 @@ import trio
 
 from tests.backup.backups import Backups
 from tests.backup.mistakes import hidden_identity, replace_source
-from trioetcd.backup.recording import Schedule
-from trioetcd.backup.retention import Now, delete_expired
 from trioetcd.log import null_logger
+from trioetcd.tools.backup.recording import Schedule
+from trioetcd.tools.backup.retention import Now, delete_expired
 
 SCHEDULE = {"snapshot_seconds": 1, "retention_seconds": 1.8}
 

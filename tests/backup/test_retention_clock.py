@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from tests.backup.backups import Backups
 from tests.standby.rig import Pair
-from trioetcd.standby.source import Source
+from trioetcd.tools.standby.source import Source
 
 YEAR_SECONDS = 365 * 86400
 SCHEDULE = {"snapshot_seconds": 1, "retention_seconds": 4.8}
@@ -71,7 +71,7 @@ async def test_generations_keep_expiring_while_no_snapshot_fits_on_the_disk(
     async def fill_the_disk(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("trioetcd.backup.job._EXPIRE_SECONDS", 1)
+    monkeypatch.setattr("trioetcd.tools.backup.job._EXPIRE_SECONDS", 1)
     async with archive.recording(**SCHEDULE):
         await archive.write(31)
         monkeypatch.setattr(Source, "download", fill_the_disk)

@@ -10,15 +10,15 @@ import trio
 
 from tests.backup.backups import Backups
 from tests.backup.mistakes import without_takeover
-from trioetcd.backup.archive import BackupError
-from trioetcd.backup.recording import CHECK_SECONDS
 from trioetcd.client.blocks import background
+from trioetcd.tools.backup.archive import BackupError
+from trioetcd.tools.backup.recording import CHECK_SECONDS
 
 
 @pytest.fixture
 async def archive(pair, monkeypatch):
-    monkeypatch.setattr("trioetcd.standby.replicator.HEARTBEAT_SECONDS", 2)
-    monkeypatch.setattr("trioetcd.standby.replicator._POLL_SECONDS", 10)
+    monkeypatch.setattr("trioetcd.tools.standby.replicator.HEARTBEAT_SECONDS", 2)
+    monkeypatch.setattr("trioetcd.tools.standby.replicator._POLL_SECONDS", 10)
     archive = Backups(pair)
     archive.use_objects(monkeypatch)
     archive.use_encryption()

@@ -14,8 +14,8 @@ from bench.floods.connections import Call, JsonConnection
 from bench.floods.traffic import FLOODS, GET, PUT, Flood
 from tests.bench.flooded import PROTOCOLS, Wait, stepped_cluster
 from trioetcd.api import messages as m
-from trioetcd.fairness import flows, lock
 from trioetcd.node.consensus import waiting_writes
+from trioetcd.scheduling.fairness import flows, lock
 
 BOUND = Wait(function_calls=500_000, iterations=100, password_checks=8, handshake_steps=40)
 """For each member. Without turns, a flood of 100 connections exceeds at least one of these."""

@@ -9,7 +9,7 @@ import pytest
 from tests.buffers.rows import BOUNDED_BY_OTHER_ROWS, PIECE, ROWS, WATCH_SHARE
 from tests.harness.servers import REPOSITORY
 
-MEMBER_PACKAGES = "api assembly fairness frontend log metrics net node peer production raft storage"
+MEMBER_PACKAGES = "api assembly scheduling frontend log metrics net node peer production raft storage"
 QUEUE = re.compile(r"\b(deque|open_memory_channel|FairQueue|SimpleQueue|Queue)(\[[^=\n]*\])?\(")
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20}
 

@@ -10,7 +10,7 @@ from tests.buffers.rows import PIECE, ROWS
 from tests.frontend.stalled_watchers import V3_WATCHERS, over_grpc, over_json
 from tests.storage.mvcc.watching import World, drain, put, watch
 from trioetcd.api import messages as m
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.mvcc import watch_stream
 from trioetcd.storage.mvcc.watch_stream import SHARE_BYTES
 from trioetcd.testing.cluster import MemoryCluster

@@ -16,18 +16,18 @@ import trio
 
 from tests.standby.rig import machine_of, replicated_state, save_snapshot, start_standby
 from trioetcd.api import messages as m
-from trioetcd.backup.generation import Archive
-from trioetcd.backup.stores.directory import Directory
-from trioetcd.backup.verification import Verification
 from trioetcd.cli.check import datascale, perf
 from trioetcd.cli.ctl.member_metrics import Reading
 from trioetcd.client import EtcdError
 from trioetcd.client.blocks import background
 from trioetcd.client.transport.failures import persist
 from trioetcd.config import StartRefused, parse_url
-from trioetcd.error_groups import first_error
 from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import null_logger
+from trioetcd.tools.backup.generation import Archive
+from trioetcd.tools.backup.stores.directory import Directory
+from trioetcd.tools.backup.verification import Verification
+from trioetcd.util.error_groups import first_error
 
 WITHOUT_REQUESTS = {
     *("version", "options", "completion", "config show", "recover", "snapshot status", "snapshot restore"),

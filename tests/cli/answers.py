@@ -26,8 +26,8 @@ from tests.client.disturbances import DISTURBANCES
 from tests.harness.samples import add_sample_options, sampled
 from tests.standby.rig import machine_of
 from trioetcd.client.transport.failures import persist
-from trioetcd.error_groups import first_error
 from trioetcd.testing.simulation import simulate
+from trioetcd.util.error_groups import first_error
 
 WIRES = ("grpc", "json")
 _STALLS = ("late answer", "frozen", "cut off")

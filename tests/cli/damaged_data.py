@@ -8,8 +8,8 @@ import pytest
 
 from trioetcd.api import messages as m
 from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
 

@@ -12,7 +12,7 @@ from trioetcd.config import ConfigError, MemberConfig, StartRefused, parse_urls
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.log import null_logger
 from trioetcd.production.certificates import MemberTls, member_tls
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 
 DECEMBER_2026 = 1_797_000_000.0
 YEAR = 365 * 86_400.0

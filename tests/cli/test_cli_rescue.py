@@ -22,7 +22,7 @@ from trioetcd.cli import main
 from trioetcd.log import null_logger
 from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
-from trioetcd.storage.filesystem import DirectoryInUse, OsFileSystem, ReadOnlyFileSystem, UnsyncedFileSystem
+from trioetcd.storage.disk.filesystem import DirectoryInUse, OsFileSystem, ReadOnlyFileSystem, UnsyncedFileSystem
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 from trioetcd.storage.wal.salvage import SalvagedLog
 from trioetcd.testing.simulation import simulate
@@ -220,7 +220,7 @@ def test_offline_commands_work_on_a_read_only_mount(lagging, tmp_path):
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EMFILE, errno.EACCES, errno.ENOMEM])
 @pytest.mark.parametrize(
     "place",
-    ["shutil.copyfile", "trioetcd.storage.engine.leveldb.prepare_open", "trioetcd.storage.filesystem.OsFile.size"],
+    ["shutil.copyfile", "trioetcd.storage.engine.leveldb.prepare_open", "trioetcd.storage.disk.filesystem.OsFile.size"],
 )
 def test_check_does_not_report_its_own_failure_as_damage(data, monkeypatch, place, number):
     def fail(*_):

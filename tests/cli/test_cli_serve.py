@@ -16,9 +16,9 @@ from click.testing import CliRunner
 from trioetcd.cli import main
 from trioetcd.cli.member.serve import serve_member
 from trioetcd.config import ConfigError, MemberConfig, StartRefused
-from trioetcd.garbage import THRESHOLDS
 from trioetcd.raft import LogLost
-from trioetcd.storage.filesystem import DiskFailure
+from trioetcd.storage.disk.filesystem import DiskFailure
+from trioetcd.util.gc_tuning import THRESHOLDS
 
 
 @pytest.fixture(autouse=True)

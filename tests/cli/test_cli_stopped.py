@@ -16,7 +16,7 @@ from trioetcd.cli import main
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
 from trioetcd.raft.types import Entry, EntryType, HardState
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.requests import Proposal, RaftRequest, encode_proposal
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog, read_markers

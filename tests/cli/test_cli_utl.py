@@ -18,12 +18,12 @@ from trioetcd.cli import main
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.node.startup.ownership import FORMAT, OWNER_FILE
+from trioetcd.storage.disk.filesystem import DirectoryInUse, lock_directory
 from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.source import SourceInUse
 from trioetcd.storage.etcd_files.state import RECORD_KEY
-from trioetcd.storage.filesystem import DirectoryInUse, lock_directory
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.schema import MEMBER_PREFIX, META_CLUSTER_VERSION, POSITION, REVISION_PREFIX
 

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from trioetcd.cli.member import local_cluster
-from trioetcd.storage import syscalls
+from trioetcd.storage.disk import syscalls
 
 FILES = ["m1.yaml", "m2.yaml", "trioetcd-location"]
 

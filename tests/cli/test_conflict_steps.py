@@ -11,7 +11,7 @@ from tests.cli.recovering import remove_mark_as_documented
 from tests.harness.mistakes import save_snapshot
 from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.remedies import error_of, write_witness
-from trioetcd.standby.snapshots import read_position
+from trioetcd.tools.standby.snapshots import read_position
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from tests.harness.calls import wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.servers import lone_member, running
 from trioetcd.cli import main
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.testing.server import MemoryServer
 
 pytestmark = pytest.mark.process

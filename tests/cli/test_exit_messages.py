@@ -11,13 +11,13 @@ import pytest
 
 from trioetcd.cli.member.serve import serve_member
 from trioetcd.config import ConfigError, StartRefused
-from trioetcd.node.standing.statement import Statement
+from trioetcd.node.identity.statement import Statement
 from trioetcd.node.startup.decision import Directory, decide
 from trioetcd.node.startup.directory import unusable_directory
 from trioetcd.node.startup.joining import removed
 from trioetcd.raft import LogLost
+from trioetcd.storage.disk.filesystem import DiskFailure, FilesLost
 from trioetcd.storage.engine import EngineDamage
-from trioetcd.storage.filesystem import DiskFailure, FilesLost
 from trioetcd.storage.members import Member
 from trioetcd.storage.wal import WalDamage
 

@@ -19,8 +19,8 @@ from trioetcd.cli import main
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
 from trioetcd.node.startup.ownership import check_owner
+from trioetcd.storage.disk.filesystem import OsFileSystem, lock_directory
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import OsFileSystem, lock_directory
 from trioetcd.testing.server import MemoryServer
 
 

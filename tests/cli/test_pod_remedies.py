@@ -16,7 +16,7 @@ from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
 from trioetcd.node.startup.joining import lost, removed
 from trioetcd.node.startup.marks import explain_stop
-from trioetcd.storage.filesystem import DirectoryInUse
+from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.storage.members import Member
 
 POD = {"KUBERNETES_SERVICE_HOST": "10.96.0.1", "POD_NAME": "trioetcd-3", "POD_NAMESPACE": "prod"}

@@ -14,7 +14,7 @@ from tests.node.maintenance.real_disks import Lines, cluster_on, put_on_disk
 from tests.node.remedies import WITNESS, write_witness
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
-from trioetcd.standby.snapshots import read_position
+from trioetcd.tools.standby.snapshots import read_position
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from tests.cli.recovering import remove_mark_as_documented, run, snapshot_volume
 from tests.harness.mistakes import try_start
 from tests.node.maintenance.real_disks import Lines, cluster_on
 from tests.node.remedies import assert_is_voter, error_of, write_witness
-from trioetcd.standby.snapshots import read_position
+from trioetcd.tools.standby.snapshots import read_position
 
 KEPT = "This member keeps its data, but does not serve it"
 

@@ -11,7 +11,6 @@ import trio
 
 from tests.standby.rig import machine_of
 from trioetcd.api import messages as m
-from trioetcd.backup.prefix import SavedKeys, make_plan
 from trioetcd.cli.backup import prefix
 from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.exits import Refusal
@@ -19,6 +18,7 @@ from trioetcd.cli.ctl.json_lines import KeyLine, read_line
 from trioetcd.client import PermissionDenied, put_op
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
+from trioetcd.tools.backup.prefix import SavedKeys, make_plan
 
 LOCKS = "may be locks"
 COMMANDS = pytest.mark.parametrize("command", ["import", "import --only-missing", "restore-prefix"])

@@ -24,9 +24,9 @@ from tests.client.disturbances import DISTURBANCES, Relay, cutting_off
 from tests.client.operations import OPERATIONS
 from tests.harness.samples import add_sample_options, sampled
 from trioetcd.client import EtcdError, connect
-from trioetcd.error_groups import first_error
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
+from trioetcd.util.error_groups import first_error
 
 ROWS = [*OPERATIONS, *BACKGROUND]
 WIRES = ("grpc", "json")

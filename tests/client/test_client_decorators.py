@@ -22,7 +22,7 @@ from trioetcd import embed
 from trioetcd.client import LeaseLost, LockTimeout
 from trioetcd.embed import aio as aio_embed
 from trioetcd.embed import blocking as blocking_embed
-from trioetcd.storage.filesystem import DirectoryInUse
+from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.testing.disk import MemoryFileSystem
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd

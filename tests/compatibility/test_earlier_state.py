@@ -10,8 +10,8 @@ import trio
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import configure, copy_disk, restore_member, save_snapshot, set_disk
 from tests.harness.releases import releases_since
+from tests.node.identity.twins import is_marked, start_together
 from tests.node.remedies import WITNESS, error_of, rejoin_as_advised, write_witness
-from tests.node.standing.twins import is_marked, start_together
 from tests.node.startup.observing import follower_of, write
 from trioetcd.client import Compacted
 from trioetcd.config.auto_compaction import PeriodicCompaction

@@ -12,7 +12,7 @@ import pytest
 
 from tests.conformance.auth_steps import ALICE, ROOT, alice, auth, grant, login, root
 from tests.conformance.cases import Call, Case, Open, Take, case, delete, get, put, txn, watch
-from trioetcd import json_text
+from trioetcd.util import json_text
 
 pytestmark = pytest.mark.conformance
 KEY = Path(__file__).with_name("hs256.key")

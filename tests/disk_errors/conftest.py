@@ -6,7 +6,7 @@ import pytest
 
 from tests.disk_errors.members import SETTINGS
 from trioetcd.node.startup.restore import restore
-from trioetcd.storage import syscalls
+from trioetcd.storage.disk import syscalls
 
 
 @pytest.fixture
@@ -15,7 +15,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
     A test makes hundreds of runs, so WALs are small, nothing is synced, and other processes are not searched for files.
     """
-    monkeypatch.setattr("trioetcd.storage.filesystem.find_writer", lambda _: None)
+    monkeypatch.setattr("trioetcd.storage.disk.filesystem.find_writer", lambda _: None)
     for name in ("sync_data", "sync_all"):
         monkeypatch.setattr(syscalls, name, lambda _: None)
     monkeypatch.setitem(restore.__kwdefaults__, "wal_segment_bytes", SETTINGS["wal_segment_bytes"])

@@ -16,14 +16,14 @@ from tests.disk_errors.faults import Fault
 from trioetcd.cli.member.serve import _convert_etcd_directory  # the step of `serve` before the event loop starts
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import MemberConfig, StartRefused
-from trioetcd.error_groups import leaves
 from trioetcd.log import null_logger
 from trioetcd.node.errors import STORAGE_FAILURES
+from trioetcd.storage.disk.filesystem import UnsyncedFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import UnsyncedFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import seeded_scheduler
+from trioetcd.util.error_groups import leaves
 
 T = TypeVar("T")
 

@@ -19,8 +19,8 @@ from tests.disk_errors.members import KEYS, State, serve, write_keys
 from tests.standby.rig import machine_of, open_pair, save_snapshot
 from trioetcd.cli import main
 from trioetcd.cli.member.local_cluster import configure
-from trioetcd.error_groups import leaves
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
+from trioetcd.util.error_groups import leaves
 
 MEMBER = "--name=m0", "--initial-cluster=m0=http://m0:2380", "--initial-advertise-peer-urls=http://m0:2380"
 

@@ -27,13 +27,13 @@ from trioetcd.config.build import member_config
 from trioetcd.config.layout import Layout
 from trioetcd.config.sources import gather
 from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import OsFileSystem
+from trioetcd.storage.disk.open_files import find_writer
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.raft_messages import CONF_CHANGE, RaftConfChange, RaftEntry, RaftHardState, WalMetadata
 from trioetcd.storage.etcd_files.state_writer import database_pages
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.machine import Committed, StateMachine
-from trioetcd.storage.open_files import find_writer
 from trioetcd.storage.requests import Proposal, RaftRequest
 
 Expected = tuple[State | str, dict[str, Any]]

@@ -17,11 +17,11 @@ from tests.disk_errors.members import KEYS, SETTINGS, is_explained, message_of, 
 from tests.standby.rig import open_pair, write_and_compact
 from trioetcd.client.blocks import background
 from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import DiskFailure, OsFileSystem
 from trioetcd.storage.engine import EngineDamage, LevelEngine, leveldb
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.engine.staged_values import PREFIX
 from trioetcd.storage.engine.transfer import write_pairs
-from trioetcd.storage.filesystem import DiskFailure, OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

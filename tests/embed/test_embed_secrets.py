@@ -21,9 +21,9 @@ from tests.embed.flavors import EMBED
 from tests.harness.servers import free_ports
 from tests.proxy.rig import create, proxied
 from trioetcd.api import messages as m
-from trioetcd.backup.stores.bucket import Bucket
 from trioetcd.client import EtcdError
 from trioetcd.testing.virtual import VirtualEtcd
+from trioetcd.tools.backup.stores.bucket import Bucket
 
 PASSWORD = "correct-horse-battery"
 TOKEN = re.compile(r"(?<![A-Za-z])[A-Za-z]{16}\.\d+|eyJ[\w-]+\.[\w-]+\.")

@@ -22,7 +22,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.services import RPCS
 from trioetcd.net.http11 import ClientConnection
-from trioetcd.node.background.limits_file import POLL_SECONDS
+from trioetcd.node.limits.limits_file import POLL_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

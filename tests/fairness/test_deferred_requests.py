@@ -13,8 +13,8 @@ from trio.testing import wait_all_tasks_blocked
 from tests.fairness.real_time import member_and_server
 from tests.frontend.grpc.rig import framed
 from trioetcd.api import messages as m
-from trioetcd.fairness import flows
-from trioetcd.hangups import HELD_SECONDS
+from trioetcd.scheduling.fairness import flows
+from trioetcd.scheduling.hangups import HELD_SECONDS
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 

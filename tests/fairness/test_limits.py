@@ -16,9 +16,9 @@ from tests.proxy.rig import cancel, create
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, connect
 from trioetcd.config.auth import parse_auth_token
-from trioetcd.fairness import clients as clients_module
-from trioetcd.node import limiter
 from trioetcd.node.calls import CallContext
+from trioetcd.node.limits import limiter
+from trioetcd.scheduling.fairness import clients as clients_module
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 
 UNARY = [name for name in PROTOCOLS if name != "websocket"]  # a unary call over a WebSocket has no response

@@ -12,7 +12,7 @@ from tests.fairness.limited import REFUSED, limited
 from tests.node.auth.auth_calls import set_up
 from trioetcd.api import messages as m
 from trioetcd.client import connect
-from trioetcd.node.limiter import PAUSE_SECONDS
+from trioetcd.node.limits.limiter import PAUSE_SECONDS
 
 ROOT_LOGIN = m.AuthenticateRequest(name="root", password="rpw")
 INVALID = "etcdserver: invalid auth token"

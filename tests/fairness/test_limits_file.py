@@ -14,8 +14,8 @@ from tests.fairness.limited import REFUSED, limited
 from trioetcd.cli import main
 from trioetcd.config import ConfigError
 from trioetcd.config.client_limits import FILE_BYTES_MAX, parse_limits
-from trioetcd.fairness.limits import Entry, Limits
-from trioetcd.node.background.limits_file import POLL_SECONDS
+from trioetcd.node.limits.limits_file import POLL_SECONDS
+from trioetcd.scheduling.fairness.limits import Entry, Limits
 
 TEXT = "default:\n  calls-per-second: 1_000\nusers:\n  zoë:\n    blocked: yes  # for now\n"
 BLOCK = "addresses: {10.0.0.1: {blocked: true}}"

@@ -18,13 +18,13 @@ from tests.frontend.grpc.rig import GrpcClient
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.fairness import flows
-from trioetcd.fairness.clients import Clients
-from trioetcd.fairness.flows import Flow
-from trioetcd.fairness.turns import Turns
-from trioetcd.frontend.routes import Routes
+from trioetcd.frontend.http.routes import Routes
 from trioetcd.net.http11 import Limits
 from trioetcd.net.sockets import EpollReader, LeanSocketStream
+from trioetcd.scheduling.fairness import flows
+from trioetcd.scheduling.fairness.clients import Clients
+from trioetcd.scheduling.fairness.flows import Flow
+from trioetcd.scheduling.fairness.turns import Turns
 
 
 async def wait_without_turns(clock, seconds):

@@ -11,9 +11,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trioetcd.fairness.flows import BUDGET, STEP_COST, Client, Flow, current_flow
-from trioetcd.fairness.lock import FairLock
-from trioetcd.fairness.turns import Turns
+from trioetcd.scheduling.fairness.flows import BUDGET, STEP_COST, Client, Flow, current_flow
+from trioetcd.scheduling.fairness.lock import FairLock
+from trioetcd.scheduling.fairness.turns import Turns
 
 
 class Iterations:

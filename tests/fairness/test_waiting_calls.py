@@ -11,7 +11,7 @@ from tests.fairness.limited import CREATE, PROTOCOLS, REFUSED, limited
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from tests.proxy.rig import cancel, create
 from trioetcd.api import messages as m
-from trioetcd.node import waiting_calls
+from trioetcd.node.limits import waiting_calls
 from trioetcd.node.service.concurrency import created_at
 
 UNARY = ["grpc", "json", "http2"]

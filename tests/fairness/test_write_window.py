@@ -11,11 +11,11 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.fairness.flows import OWN, Client, Flow
-from trioetcd.fairness.turns import Turns
 from trioetcd.node.consensus.proposals import RESERVED_REQUESTS, WAITING_REQUESTS_MAX, Proposals
 from trioetcd.node.consensus.waiting_writes import WINDOW_COST
-from trioetcd.parking import Parked, Signal
+from trioetcd.scheduling.fairness.flows import OWN, Client, Flow
+from trioetcd.scheduling.fairness.turns import Turns
+from trioetcd.scheduling.waiters import Parked, Signal
 from trioetcd.storage.requests import RaftRequest
 
 

@@ -16,10 +16,10 @@ from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls, RpcCounters
 from trioetcd.node.calls import CallContext, TwoSteps
-from trioetcd.node.charges import Charges, NoCharges
+from trioetcd.node.limits.charges import Charges, NoCharges
 from trioetcd.node.methods import Batched, WatchMessage
 from trioetcd.node.service.registry import methods_of, two_steps_of
-from trioetcd.slicing import Slices
+from trioetcd.scheduling.slicing import Slices
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery
 
 HEADER = m.ResponseHeader(cluster_id=1, member_id=2, revision=3, raft_term=4)

@@ -6,7 +6,7 @@ from tests.frontend.fakes import HEADER, FakeKv
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.calls import CallContext, WouldBlock, run_two_steps
-from trioetcd.parking import Parked, Waiter
+from trioetcd.scheduling.waiters import Parked, Waiter
 
 
 class SteppedKv(FakeKv):

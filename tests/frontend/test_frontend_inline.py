@@ -18,14 +18,14 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import RPCS
 from trioetcd.frontend import ClientListener, build_routes
-from trioetcd.frontend.handlers import Handler
-from trioetcd.frontend.hosts import Table, guard_hosts
-from trioetcd.frontend.response_headers import Cors
+from trioetcd.frontend.http.handlers import Handler
+from trioetcd.frontend.http.hosts import Table, guard_hosts
+from trioetcd.frontend.http.response_headers import Cors
 from trioetcd.log import null_logger
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http11 import DateField, Request
 from trioetcd.node.calls import CallContext, WouldBlock
-from trioetcd.parking import Parked, Waiter
+from trioetcd.scheduling.waiters import Parked, Waiter
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
 

@@ -13,7 +13,7 @@ import trio.lowlevel
 
 from tests.harness.tiers import require
 from trioetcd.frontend import Cors
-from trioetcd.frontend.pprof import encode_profile, pprof_rows
+from trioetcd.frontend.http.pprof import encode_profile, pprof_rows
 from trioetcd.node.diagnostics.profiling import CodeLocation, ProfilerBusy
 from trioetcd.production.profiler import Profiler
 

@@ -13,9 +13,9 @@ from tests.frontend.fakes import FakeMember
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import RPCS
 from trioetcd.frontend import Cors, build_routes
-from trioetcd.frontend.paths import location
-from trioetcd.frontend.response_headers import TEXT as TEXT_FIELDS
-from trioetcd.frontend.routes import Fixed, Route, Routes
+from trioetcd.frontend.http.paths import location
+from trioetcd.frontend.http.response_headers import TEXT as TEXT_FIELDS
+from trioetcd.frontend.http.routes import Fixed, Route, Routes
 from trioetcd.net.http11 import Request
 
 TEXT = b"text/plain; charset=utf-8"

@@ -8,11 +8,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
+from trioetcd.util import json_text
 
 
 async def get(cluster: MemoryCluster, member: MemoryMember, path: str, token: str = "") -> Response:
@@ -98,7 +98,7 @@ async def test_an_error_names_an_address_as_host_and_port(
         raise ConnectionRefusedError(f"Error connecting to {address!r}: Connection refused")
 
     async with MemoryCluster(2, enable_ui=True) as cluster:
-        monkeypatch.setattr("trioetcd.peer.overviews.get", refuse)
+        monkeypatch.setattr("trioetcd.peer.calls.overviews.get", refuse)
         overview = json_text.loads((await get(cluster, cluster.members[0], "/ui/overview")).body)
         assert overview["members"][1]["error"] == f"Error connecting to {shown}: Connection refused"
 
@@ -107,7 +107,7 @@ async def test_a_peer_that_lacks_the_ui_overview_endpoint_is_shown_as_up_with_no
     autojump_clock: MockClock, monkeypatch
 ) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
-        monkeypatch.setattr("trioetcd.peer.overviews.OVERVIEW_PATH", "/members/unknown")
+        monkeypatch.setattr("trioetcd.peer.calls.overviews.OVERVIEW_PATH", "/members/unknown")
         overview = json_text.loads((await get(cluster, cluster.members[0], "/ui/overview")).body)
         assert [one.get("is_silent", False) for one in overview["members"]] == [False, True, True]
 

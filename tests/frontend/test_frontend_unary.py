@@ -10,7 +10,7 @@ import trio
 from tests.frontend.fakes import HEADER_JSON, FakeMember
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.frontend.v3_http import OVERSIZED_BODY_BYTES_MAX
+from trioetcd.frontend.http.unary import OVERSIZED_BODY_BYTES_MAX
 from trioetcd.net.http11 import ClientConnection, Headers
 
 CORS = {

@@ -6,7 +6,7 @@ import pytest
 from trio.testing import memory_stream_pair
 
 from tests.frontend.websocket_frames import frame, read
-from trioetcd.frontend.websocket import WebSocketLines
+from trioetcd.frontend.http.websocket import WebSocketLines
 
 
 @pytest.mark.parametrize("size", [0, 1, 125, 126, 65_535, 65_536])

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from trioetcd.client.blocks import background
-from trioetcd.frontend import line_gaps
-from trioetcd.frontend.line_gaps import GapBudget, LineGaps
+from trioetcd.frontend.http import line_gaps
+from trioetcd.frontend.http.line_gaps import GapBudget, LineGaps
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
 

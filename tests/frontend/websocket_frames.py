@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from trio.testing import memory_stream_pair
 
-from trioetcd.frontend.websocket import WebSocketLines
+from trioetcd.frontend.http.websocket import WebSocketLines
 from trioetcd.net.http11 import ClientGone
 
 MASK = b"\x01\x02\x03\x04"

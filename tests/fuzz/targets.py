@@ -24,7 +24,8 @@ from trioetcd.net.http11 import HeaderCache, HttpError
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.peer.framing import DamagedFrame, decode_frame, encode_frame
 from trioetcd.raft.types import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_format import Broken, read_manifest
 from trioetcd.storage.engine.leveldb_table import find_fault
@@ -33,7 +34,6 @@ from trioetcd.storage.etcd_files import raft_log
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.raft_messages import RaftHardState
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.requests import MalformedProposal, Proposal, RaftRequest, decode_proposal, encode_proposal
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, read_markers

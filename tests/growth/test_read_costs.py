@@ -11,7 +11,7 @@ from tests.harness.work import counting
 from tests.storage.applying import do, entry
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
-from trioetcd.slicing import SliceSize, complete
+from trioetcd.scheduling.slicing import SliceSize, complete
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import checks

@@ -12,7 +12,7 @@ from tests.growth.world import KEY, open_world
 from tests.harness.work import counting
 from tests.storage.applying import do
 from trioetcd.api import messages as m
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_stream import WatchStream

@@ -17,7 +17,7 @@ from importlib import import_module
 from pathlib import Path
 from unittest.mock import patch
 
-from tests.harness.releases import extract_earlier_version
+from tests.harness.releases import extract_earlier_version, releases_since
 from trioetcd.config import StartRefused
 from trioetcd.nursery_server import run_member
 from trioetcd.raft import LogLost
@@ -45,8 +45,16 @@ def _package(release):
     return name
 
 
+_MOVED_AFTER_1_4 = {
+    "node.leases.expiry": "node.background.lease_expiry",
+    "node.space.removed_files": "node.background.removed_files",
+}
+
+
 def module_of(release, name):
     """Import `trioetcd.NAME` of a release, or of the current code if `release` is None."""
+    if release is not None and release not in releases_since("1.4.0")[1:]:
+        name = _MOVED_AFTER_1_4.get(name, name)
     return import_module(f"{'trioetcd' if release is None else _package(release)}.{name}")
 
 

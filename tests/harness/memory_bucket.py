@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from io import BufferedIOBase
 
-from trioetcd.backup.stores import Piece
+from trioetcd.tools.backup.stores import Piece
 
 
 class MemoryBucket:

@@ -22,7 +22,7 @@ from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
 from trioetcd.nursery_server import run_member
 from trioetcd.production.environment import production_environment
-from trioetcd.storage.filesystem import File, OsFileSystem
+from trioetcd.storage.disk.filesystem import File, OsFileSystem
 
 SYNCED = struct.Struct("<QQ")  # The synced position in LevelDB's log; see trioetcd/storage/engine/leveldb_log.py.
 Write: TypeAlias = tuple[int, bytes]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from trioetcd.storage import syscalls
+from trioetcd.storage.disk import syscalls
 
 
 class Syncs:

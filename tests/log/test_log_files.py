@@ -21,7 +21,7 @@ from trioetcd.log import make_logger, open_sink
 from trioetcd.log.files import LogFile
 from trioetcd.log.journal import Journal
 from trioetcd.node.diagnostics.task_tree import render
-from trioetcd.storage.durability import make_durable
+from trioetcd.storage.disk.durability import make_durable
 
 
 def test_a_log_file_is_rotated_at_maxsize_and_backups_beyond_maxbackups_are_deleted(tmp_path: Path) -> None:

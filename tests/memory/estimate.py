@@ -10,7 +10,7 @@ from multiprocessing import get_context
 from tests.harness.tiers import Unavailable
 from tests.memory.workloads import OPERATIONS, WORKLOADS, Workload
 from trioetcd.production.memory import read_memory
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.revision import STEP, TOMBSTONE, position_after, record_key, revision_of_record
 from trioetcd.storage.mvcc.sizes import RecordSizes

@@ -15,14 +15,14 @@ from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.services import RPCS, Rpc
-from trioetcd.node.admission import Admission
 from trioetcd.node.auth.rules import RULES, Rule
 from trioetcd.node.calls import CallContext, TwoSteps, WouldBlock
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.methods import Unary
+from trioetcd.node.service.admission import Admission
 from trioetcd.node.service.registry import methods_of
-from trioetcd.parking import Parked
 from trioetcd.raft.types import StateType
+from trioetcd.scheduling.waiters import Parked
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

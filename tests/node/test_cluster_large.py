@@ -13,7 +13,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Client, EtcdError, delete_op, get_op, mod_revision_of, put_op
 from trioetcd.node.service import lease as lease_module
-from trioetcd.slicing import SliceSize
+from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.mvcc import checks
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -11,8 +11,8 @@ from trio.testing import MockClock
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.fairness.flows import current_flow
 from trioetcd.node.calls import ANYONE
+from trioetcd.scheduling.fairness.flows import current_flow
 from trioetcd.storage.internal_ops import LeaseExpired, LeasesRemaining
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.testing.cluster import MemoryCluster

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 from tests.node.faults import power_off_at
 from trioetcd.api import messages as m
 from trioetcd.client import Compacted, LeaseNotFound, Unavailable, get_op, put_op, version_of
-from trioetcd.storage.filesystem import DiskFailure
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 from trioetcd.testing.member import MemoryMember

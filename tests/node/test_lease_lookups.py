@@ -13,12 +13,12 @@ from tests.node.distance import distant_cluster
 from tests.proxy.rig import raw_client
 from tests.standby.rig import simulated_runtime
 from trioetcd.api import messages as m
-from trioetcd.backup.job import Backup
-from trioetcd.backup.recording import Schedule
-from trioetcd.backup.stores.directory import Directory
 from trioetcd.client.blocks import background
 from trioetcd.node.leader_calls import NotPrimary
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.backup.job import Backup
+from trioetcd.tools.backup.recording import Schedule
+from trioetcd.tools.backup.stores.directory import Directory
 
 RTT_SECONDS = 0.1
 BEFORE_BATCHES = "1.3.0"

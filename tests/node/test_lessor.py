@@ -11,7 +11,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.lessor import RETRY_SECONDS, Lessor
+from trioetcd.node.leases.lessor import RETRY_SECONDS, Lessor
 from trioetcd.raft.types import NO_NODE, StateType
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.internal_ops import LeaseExpired, LeasesRemaining

@@ -26,8 +26,8 @@ from tests.node.v2_calls import ask
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.config import InitialMember, StartRefused
-from trioetcd.node.standing.reports import Standing
-from trioetcd.peer.fetching import StatementFetcher
+from trioetcd.node.identity.standing import Standing
+from trioetcd.peer.identity.fetching import StatementFetcher
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -15,7 +15,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.services import RPCS
 from trioetcd.config.version import SERVER_VERSION
 from trioetcd.node.calls import ANYONE
-from trioetcd.slicing import SliceSize
+from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

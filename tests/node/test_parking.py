@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trioetcd.parking import Parked, Signal
+from trioetcd.scheduling.waiters import Parked, Signal
 
 
 async def test_wait_returns_immediately_if_the_signal_is_already_set() -> None:

@@ -10,8 +10,8 @@ import trio
 
 from tests.node.maintenance.real_disks import Lines
 from trioetcd.node.supervisor import Role, Supervisor
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import EngineClosed, EngineDamage
-from trioetcd.storage.filesystem import DiskFailure
 
 DAMAGE = EngineDamage(Path("db"), "checksum mismatch")
 NO_DESCRIPTOR = OSError(errno.EMFILE, "Too many open files")

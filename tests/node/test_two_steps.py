@@ -15,7 +15,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.schema import Encoding
 from trioetcd.api.services import RPCS
 from trioetcd.node.calls import ANYONE, CallContext, WouldBlock, run_two_steps
-from trioetcd.parking import Waiter
+from trioetcd.scheduling.waiters import Waiter
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

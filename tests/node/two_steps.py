@@ -5,9 +5,9 @@ from __future__ import annotations
 import trio
 
 from trioetcd.api.services import RPCS
-from trioetcd.fairness.flows import OWN
 from trioetcd.node.calls import CallContext, TwoSteps
-from trioetcd.parking import Waiter
+from trioetcd.scheduling.fairness.flows import OWN
+from trioetcd.scheduling.waiters import Waiter
 from trioetcd.testing.member import MemoryMember
 
 _BY_REQUEST = {rpc.request: rpc for rpc in RPCS if rpc.client_streaming or not rpc.server_streaming}

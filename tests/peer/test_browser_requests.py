@@ -8,10 +8,10 @@ import trio
 from msgspec.structs import replace
 
 from tests.harness.mistakes import try_start
-from trioetcd.node.standing.statement import Statement
-from trioetcd.peer.meetings import MEETING_PATH, Visit
-from trioetcd.peer.requests import send
-from trioetcd.peer.statements import STATEMENT_PATH, decode
+from trioetcd.node.identity.statement import Statement
+from trioetcd.peer.calls.requests import send
+from trioetcd.peer.identity.meetings import MEETING_PATH, Visit
+from trioetcd.peer.identity.statements import STATEMENT_PATH, decode
 from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.testing.cluster import MemoryCluster
 

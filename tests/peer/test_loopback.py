@@ -8,7 +8,7 @@ import trio
 from tests.net.sockets.name_server import NameServer
 from trioetcd.config import parse_url
 from trioetcd.node.protocols import HashUnavailable, PeerInfo
-from trioetcd.peer.hashes import HashFetcher
+from trioetcd.peer.calls.hashes import HashFetcher
 from trioetcd.peer.headers import PeerIdentity
 from trioetcd.peer.listener import PeerListener
 from trioetcd.peer.transport import Transport

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trioetcd.node.protocols import PeerHash
-from trioetcd.peer.hashes import decode_hash
+from trioetcd.peer.calls.hashes import decode_hash
 
 
 def test_a_valid_hash_response_is_parsed() -> None:

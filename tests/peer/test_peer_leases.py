@@ -13,7 +13,7 @@ from trioetcd.api import proto_codec
 from trioetcd.config import MemberConfig
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.protocols import ForwardFailed
-from trioetcd.peer.leases import LOOKUPS_MAX, LOOKUPS_PATH, LeaseForwarder, Lookups
+from trioetcd.peer.calls.leases import LOOKUPS_MAX, LOOKUPS_PATH, LeaseForwarder, Lookups
 
 
 @pytest.fixture

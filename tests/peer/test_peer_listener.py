@@ -14,8 +14,8 @@ from tests.net.tls.authority import DefectiveTls, connected
 from trioetcd.net.http11 import ClientConnection, ServerGone
 from trioetcd.net.tls.listener import TlsListener
 from trioetcd.node.protocols import HashUnavailable, PeerHash
+from trioetcd.peer.calls.hashes import HashFetcher
 from trioetcd.peer.framing import encode_frame
-from trioetcd.peer.hashes import HashFetcher
 from trioetcd.peer.listener import PeerListener
 from trioetcd.raft.types import Message, MessageType
 

@@ -8,7 +8,7 @@ import trio
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.protocols import ForwardFailed
-from trioetcd.peer.promotion import PromotionForwarder
+from trioetcd.peer.calls.promotion import PromotionForwarder
 from trioetcd.storage.members import Member
 
 REFUSALS = {

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from trioetcd.peer.members import BadMembers, decode_members, encode_members
-from trioetcd.peer.remote import fetch_cluster
+from trioetcd.peer.calls.members import BadMembers, decode_members, encode_members
+from trioetcd.peer.calls.remote import fetch_cluster
 from trioetcd.storage.members import Member
 
 MEMBERS = (

@@ -9,7 +9,7 @@ import trio
 from tests.harness.servers import trioetcd_command
 from tests.process.client import call
 from trioetcd.client import connect
-from trioetcd.standby.history_reader import fetch_history
+from trioetcd.tools.standby.history_reader import fetch_history
 
 PROGRAM = [part for part in trioetcd_command() if part != "serve"]
 

@@ -20,8 +20,8 @@ from trioetcd.cli.files.conversion import convert_in_place
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.etcd_files.v2_store import newest_snapshot
-from trioetcd.storage.filesystem import OsFileSystem
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 _COUNT_WRITES = """
 import re, sys
 from pathlib import Path
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 
 def writes():
     return int(re.search(r"syscw: (\\d+)", Path("/proc/self/io").read_text())[1])

@@ -16,10 +16,10 @@ from trioetcd.client.transport.grpc_transport import GrpcConnection
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.log import null_logger
-from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy
-from trioetcd.proxy.registry import ProxyAddress, Registry
-from trioetcd.proxy.upstream import Upstream
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.proxy.grpc_proxy import ProxySettings, run_proxy
+from trioetcd.tools.proxy.registry import ProxyAddress, Registry
+from trioetcd.tools.proxy.upstream import Upstream
 
 PROXY_URL = "http://proxy:23790"
 PROGRESS = m.WatchRequest(progress_request=m.WatchProgressRequest())

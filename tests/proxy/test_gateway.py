@@ -19,7 +19,7 @@ from trio.testing import MockClock
 
 from tests.harness.servers import free_ports, lone_member, running
 from trioetcd.log import null_logger
-from trioetcd.proxy.gateway import Endpoint, Gateway
+from trioetcd.tools.proxy.gateway import Endpoint, Gateway
 
 ENDPOINTS = [Endpoint("a", 1), Endpoint("b", 2), Endpoint("c", 3)]
 

@@ -32,10 +32,10 @@ from trioetcd.api.services import RPCS
 from trioetcd.cli.proxy.grpc_proxy_command import grpc_proxy
 from trioetcd.log import null_logger
 from trioetcd.node.calls import ANYONE, CallContext
-from trioetcd.proxy.registry import ProxyAddress, Registry
-from trioetcd.proxy.services import ProxyServices
-from trioetcd.proxy.watches import ProxiedWatch
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.proxy.registry import ProxyAddress, Registry
+from trioetcd.tools.proxy.services import ProxyServices
+from trioetcd.tools.proxy.watches import ProxiedWatch
 
 BY_NAME = {rpc.name: rpc for rpc in RPCS}
 

@@ -15,7 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.frontend.stream_encoding import protobuf, protobuf_burst
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.methods import BurstMessage
-from trioetcd.proxy.watches import Watches
+from trioetcd.tools.proxy.watches import Watches
 
 
 class MemberStream:
@@ -103,7 +103,7 @@ async def test_bursts_have_the_same_responses_in_fewer_steps(autojump_clock, nur
 
 async def test_a_full_stream_resumes_at_the_first_update_that_it_missed(autojump_clock, nursery, monkeypatch):
     async with watching(nursery, [m.WatchCreateRequest(key=b"a")]) as (stream, session):
-        monkeypatch.setattr("trioetcd.proxy.watches._QUEUED_BYTES_MAX", 1000)
+        monkeypatch.setattr("trioetcd.tools.proxy.watches._QUEUED_BYTES_MAX", 1000)
         await stream.respond(update(2), update(3))
         await stream.respond(update(5), update(6))
         assert len(encoded(await drain(session))) == 2

@@ -12,7 +12,7 @@ from trio.testing import wait_all_tasks_blocked
 from tests.proxy.rig import cancel, create, drain
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
-from trioetcd.proxy.watches import Watches
+from trioetcd.tools.proxy.watches import Watches
 
 
 async def test_a_current_watcher_shares_a_broadcast_only_after_its_replay(autojump_clock, nursery):

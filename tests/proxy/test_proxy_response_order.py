@@ -19,9 +19,9 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.client.blocks import background
 from trioetcd.client.errors import error_of
 from trioetcd.node.calls import ANYONE
-from trioetcd.proxy.keep_alives import KeepAlives
-from trioetcd.proxy.watches import Watches
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.proxy.keep_alives import KeepAlives
+from trioetcd.tools.proxy.watches import Watches
 
 KEYS = [b"%d" % number for number in range(8)]
 

@@ -20,10 +20,10 @@ from trioetcd.client.blocks import background
 from trioetcd.client.client import open_channel
 from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.node.calls import CallContext
-from trioetcd.proxy.broadcasts import Broadcaster
-from trioetcd.proxy.keep_alives import KeepAlives
-from trioetcd.proxy.upstream import Upstream
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.proxy.broadcasts import Broadcaster
+from trioetcd.tools.proxy.keep_alives import KeepAlives
+from trioetcd.tools.proxy.upstream import Upstream
 
 NO_LEADER = "^etcdserver: no leader$"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trioetcd.api import messages as m
-from trioetcd.proxy.ranges import RangeCache
+from trioetcd.tools.proxy.ranges import RangeCache
 
 MIB = bytes(1 << 20)
 

@@ -22,11 +22,11 @@ from tests.setups.clusters import OLD_KEY, PROXY_READY, Cluster, Member, Setup
 from tests.setups.launcher import PATIENCE_SECONDS, Process
 from tests.setups.ports import new_port
 from trioetcd.api import messages as m
-from trioetcd.backup.generation import Archive
-from trioetcd.backup.stores.directory import Directory
-from trioetcd.backup.verification import Verification
 from trioetcd.cli.main import main
 from trioetcd.client import blocking
+from trioetcd.tools.backup.generation import Archive
+from trioetcd.tools.backup.stores.directory import Directory
+from trioetcd.tools.backup.verification import Verification
 
 _TIMEOUT = "no response|timed out|deadline"
 _KEEP_TRYING = ("backup run", "standby follow", "snapshot save --every", "grpc-proxy start")

@@ -12,8 +12,9 @@ from tests.simulation.health import compaction_seconds
 from tests.simulation.member import ThreadedMember
 from tests.simulation.operations import MEMBERS_MAX, Rig
 from tests.simulation.world import World
-from trioetcd.node.consensus import holds, write_behind
-from trioetcd.node.lessor import _BUCKET_SECONDS, _SPREAD_RATE, RETRY_SECONDS
+from trioetcd.node.consensus import wal_holds as holds
+from trioetcd.node.consensus import write_behind
+from trioetcd.node.leases.lessor import _BUCKET_SECONDS, _SPREAD_RATE, RETRY_SECONDS
 from trioetcd.raft.progress import ProgressState
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watcher import Watcher

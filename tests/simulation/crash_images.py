@@ -21,7 +21,7 @@ from tests.simulation.state_checks import check_state
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
 from trioetcd.raft.types import NORMAL
-from trioetcd.slicing import UNLIMITED
+from trioetcd.scheduling.slicing import UNLIMITED
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 

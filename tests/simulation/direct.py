@@ -32,7 +32,6 @@ from trioetcd.client.transport.links import Links
 from trioetcd.client.transport.methods import METHODS, Method
 from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
 from trioetcd.node.calls import CallContext
-from trioetcd.parking import Parked
 from trioetcd.peer.framing import decode_frame, encode_frame
 from trioetcd.peer.headers import read_headers
 from trioetcd.peer.link import Link
@@ -40,6 +39,7 @@ from trioetcd.peer.peer import Peer
 from trioetcd.peer.prober import Prober
 from trioetcd.peer.stream import StreamKind, StreamReader
 from trioetcd.raft.types import APP, SNAP, Message
+from trioetcd.scheduling.waiters import Parked
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.requests import NEWEST_REQUEST
 from trioetcd.testing.cluster import MemoryCluster

@@ -22,7 +22,7 @@ from trioetcd.node.startup.initial_cluster import initial_members
 from trioetcd.node.startup.restore import restore
 from trioetcd.raft import decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, Entry
-from trioetcd.slicing import UNLIMITED
+from trioetcd.scheduling.slicing import UNLIMITED
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.machine import Committed
 from trioetcd.storage.members import Member

@@ -14,7 +14,7 @@ from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.system import SLOW_LINK_SECONDS
 from tests.simulation.world import COMPACTION_SLICE, HARMLESS, OUTAGES, REPLAY_BYTES, World
-from trioetcd.node.background.compaction import PAUSE_SECONDS
+from trioetcd.node.compaction.compactor import PAUSE_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
 RECOVERY_SECONDS = 6.5

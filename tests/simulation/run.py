@@ -37,7 +37,8 @@ from trioetcd.api import messages as m
 from trioetcd.client.transport.methods import Method
 from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.log import Logger, null_logger
-from trioetcd.node.background import auto_compaction, lease_expiry
+from trioetcd.node.compaction import auto_compaction
+from trioetcd.node.leases import expiry as lease_expiry
 from trioetcd.storage.mvcc.watch_stream import WatchStream
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -54,8 +55,8 @@ _SETTINGS = {
 }
 _LIMITS = {
     "trioetcd.node.consensus.waiting_writes.BATCH_BYTES_MAX": 3000,  # half of a WAL segment must hold an entry
-    "trioetcd.node.background.auto_compaction.REVISION_POLL_SECONDS": 2.0,
-    "trioetcd.node.consensus.holds.SILENT_ELECTIONS": 1,  # no outage lasts for ten
+    "trioetcd.node.compaction.auto_compaction.REVISION_POLL_SECONDS": 2.0,
+    "trioetcd.node.consensus.wal_holds.SILENT_ELECTIONS": 1,  # no outage lasts for ten
     "trioetcd.node.space.quota_monitor.INTERVAL_SECONDS": 1.0,
     "trioetcd.node.maintenance.corruption._RETRY_PAUSE_FACTOR": 1,  # after a slow hash, it would outlast the recovery
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.model import Checkpoint, Model
 from trioetcd.api import messages as m
-from trioetcd.slicing import UNLIMITED
+from trioetcd.scheduling.slicing import UNLIMITED
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine

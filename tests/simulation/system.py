@@ -32,7 +32,7 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.nursery_server import _Tree
 from trioetcd.peer.inbox import Inbox
 from trioetcd.raft.types import Message
-from trioetcd.slicing import scheduling
+from trioetcd.scheduling.slicing import runner as scheduling
 from trioetcd.storage.requests import encode_request, join_proposal
 from trioetcd.testing.engines import StoredEngine
 from trioetcd.testing.member import MemoryMember

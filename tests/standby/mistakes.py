@@ -44,11 +44,11 @@ from tests.standby.rig import (
 from trioetcd.api import messages as m
 from trioetcd.client import Client, Compacted, EtcdError, delete_op, put_op
 from trioetcd.client.blocks import background
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Diverged
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.snapshots import make_standby
 
 STEPS = 12
 SETTLE_SECONDS = 9

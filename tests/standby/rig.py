@@ -20,12 +20,6 @@ from trioetcd.client.blocks import background
 from trioetcd.client.errors import Unimplemented
 from trioetcd.log import null_logger
 from trioetcd.node.startup.restore import restore
-from trioetcd.standby.forced_promotion import force_promotion
-from trioetcd.standby.promotion import Promoted, Promotion
-from trioetcd.standby.replication import Follower
-from trioetcd.standby.resync import Rejoined, rejoin
-from trioetcd.standby.snapshots import make_standby, read_members
-from trioetcd.standby.source import Runtime, Source
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
@@ -33,6 +27,12 @@ from trioetcd.storage.identity.history import NO_HISTORY
 from trioetcd.storage.machine import StateMachine
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME, MemoryMember, open_client
+from trioetcd.tools.standby.forced_promotion import force_promotion
+from trioetcd.tools.standby.promotion import Promoted, Promotion
+from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.resync import Rejoined, rejoin
+from trioetcd.tools.standby.snapshots import make_standby, read_members
+from trioetcd.tools.standby.source import Runtime, Source
 
 WAL_SEGMENT_BYTES = 4_000_000
 
@@ -215,7 +215,7 @@ def without_identity(pair: Pair) -> Iterator[Pair]:
     async def refuse(_: object) -> None:
         raise Unimplemented(Code.UNIMPLEMENTED, "unknown service trioetcdpb.Standby")
 
-    with patch("trioetcd.standby.snapshots.history_of", lambda _: NO_HISTORY):
+    with patch("trioetcd.tools.standby.snapshots.history_of", lambda _: NO_HISTORY):
         yield pair._replace(source_client=Intercepted(pair.source_client, StandbyRequest, refuse))
 
 

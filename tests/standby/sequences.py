@@ -45,15 +45,15 @@ from tests.standby.world import FAMILY, ORDERS, UNRELATED, Saved, World, open_wo
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import Client, EtcdError
-from trioetcd.standby.fence import unfence
-from trioetcd.standby.forced_promotion import force_promotion
-from trioetcd.standby.promotion import Promotion, PromotionFailed
-from trioetcd.standby.replication import Follower
-from trioetcd.standby.resync import rejoin
-from trioetcd.standby.session import NotStandby
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.standby.compatibility import read_error
 from trioetcd.testing.simulation import simulate
+from trioetcd.tools.standby.fence import unfence
+from trioetcd.tools.standby.forced_promotion import force_promotion
+from trioetcd.tools.standby.promotion import Promotion, PromotionFailed
+from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.resync import rejoin
+from trioetcd.tools.standby.session import NotStandby
 
 VERBS = ("follow", "promote", "force", "unfence", "rejoin")
 STARTS = {
@@ -263,7 +263,7 @@ def search(start: str, count: int, seconds: float = math.inf) -> Counter[str]:
             await (found := Search(world)).run(count, have_followed=have_followed, seconds=seconds)
         return found.reached
 
-    takeover = patch("trioetcd.standby.replication.TAKEOVER_SECONDS", _TAKEOVER_SECONDS)
+    takeover = patch("trioetcd.tools.standby.replication.TAKEOVER_SECONDS", _TAKEOVER_SECONDS)
     with tempfile.TemporaryDirectory() as folder, takeover:
         return simulate(run, Path(folder))
 

@@ -30,15 +30,15 @@ from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.slicing import SliceSize
-from trioetcd.standby.fence import unfence
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.replicator import FellBehind
-from trioetcd.standby.session import NotStandby
+from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.changes import Diverged
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import simulate
+from trioetcd.tools.standby.fence import unfence
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.replicator import FellBehind
+from trioetcd.tools.standby.session import NotStandby
 
 DISK_SECONDS = 0.02
 SETTINGS = {

@@ -30,15 +30,15 @@ from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import AuthFailed, EtcdError, InvalidArgument
 from trioetcd.client.blocks import background
 from trioetcd.node.reconfig.changes import Reconfiguration
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.session import StandbySession, read_status
-from trioetcd.standby.snapshots import Position
 from trioetcd.storage import schema
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.mvcc.revision import first_record_of
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.session import StandbySession, read_status
+from trioetcd.tools.standby.snapshots import Position
 
 
 @pytest.fixture

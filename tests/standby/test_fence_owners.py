@@ -23,10 +23,10 @@ from tests.standby.rig import (
 )
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
-from trioetcd.standby.fence import StillFenced, unfence
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.session import read_status
 from trioetcd.testing.member import MemoryMember
+from trioetcd.tools.standby.fence import StillFenced, unfence
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.session import read_status
 
 
 async def raise_alarm(pair: Pair, alarm_id: int) -> None:

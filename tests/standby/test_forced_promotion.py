@@ -17,9 +17,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Compacted, EtcdError
 from trioetcd.config import parse_urls
-from trioetcd.standby.promotion import PromotionFailed
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
+from trioetcd.tools.standby.promotion import PromotionFailed
 
 
 @pytest.fixture

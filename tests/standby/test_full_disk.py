@@ -28,12 +28,12 @@ from tests.standby.steps import wait_resynced
 from trioetcd.client.blocks import background
 from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
 from trioetcd.node.standby.readiness import ResyncCheck
-from trioetcd.standby.session import Blocked, StandbySession, read_status
-from trioetcd.standby.snapshots import Position, make_standby
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.mvcc.revision import first_record_of
 from trioetcd.storage.wal.segment import SEGMENT_BYTES
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.standby.session import Blocked, StandbySession, read_status
+from trioetcd.tools.standby.snapshots import Position, make_standby
 
 
 @pytest.mark.parametrize("size", [1, 3], ids=["abandoned", "stuck while a member is down"])

@@ -14,10 +14,10 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, Unavailable
-from trioetcd.standby.fence import StillFenced, unfence
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.session import NotStandby, StandbySession
 from trioetcd.storage.changes import Changes, Put, Revision
+from trioetcd.tools.standby.fence import StillFenced, unfence
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.session import NotStandby, StandbySession
 
 
 @pytest.mark.slow(quick_cases=1)

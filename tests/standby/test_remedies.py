@@ -29,12 +29,12 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action
 from trioetcd.client import AuthFailed, Client, Unavailable
-from trioetcd.standby.fence import unfence
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.session import StandbyClient, read_status
-from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Diverged
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.standby.fence import unfence
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.session import StandbyClient, read_status
+from trioetcd.tools.standby.snapshots import make_standby
 
 PROMOTE_OR_UNFENCE = "run `trioetcd standby promote` again, or `trioetcd standby unfence`"
 

@@ -27,11 +27,11 @@ from tests.standby.steps import has_keys, take_locks, write_keys
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action
 from trioetcd.node.consensus.proposals import Proposals
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.session import read_status
-from trioetcd.standby.snapshots import make_standby
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.internal_ops import MemberAttributes
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.session import read_status
+from trioetcd.tools.standby.snapshots import make_standby
 
 
 @pytest.mark.slow

@@ -28,12 +28,12 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import AuthFailed, EtcdError, InvalidArgument, Unavailable, delete_op, put_op
 from trioetcd.client.blocks import background
-from trioetcd.slicing import SliceSize
-from trioetcd.standby.replication import Follower
-from trioetcd.standby.session import NotStandby, StandbyClient, StandbySession, read_status
-from trioetcd.standby.snapshots import make_standby
+from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
 from trioetcd.storage.identity.history import History, cut, decode_history, encode_history
+from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.session import NotStandby, StandbyClient, StandbySession, read_status
+from trioetcd.tools.standby.snapshots import make_standby
 
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
 

@@ -25,10 +25,10 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import Action
 from trioetcd.client import Compacted, EtcdError, put_op
 from trioetcd.client.blocks import background
-from trioetcd.standby.session import StandbySession, read_status
-from trioetcd.standby.snapshots import Position
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.schema import META_STANDBY_SNAPSHOT, prefix_end
+from trioetcd.tools.standby.session import StandbySession, read_status
+from trioetcd.tools.standby.snapshots import Position
 
 
 async def hang(_: object) -> None:

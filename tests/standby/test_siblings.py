@@ -23,12 +23,12 @@ from tests.standby.rig import (
 )
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
-from trioetcd.standby.fence import unfence
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.replication import Follower
-from trioetcd.standby.session import read_status
 from trioetcd.storage.changes import Diverged
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.standby.fence import unfence
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.session import read_status
 
 
 class Family(NamedTuple):

@@ -19,9 +19,9 @@ from trioetcd.api.errors import Code
 from trioetcd.api.standby import Action
 from trioetcd.cli import main
 from trioetcd.client import Unavailable
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.session import StandbySession
 from trioetcd.testing.server import MemoryServer
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.session import StandbySession
 
 
 @pytest.fixture

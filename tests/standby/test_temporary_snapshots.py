@@ -13,7 +13,7 @@ from trio.testing import MockClock
 
 from tests.standby.rig import Pair
 from trioetcd.api import messages as m
-from trioetcd.standby.source import Source
+from trioetcd.tools.standby.source import Source
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import trio
 
 from tests.harness.earlier_members import module_of
 from tests.harness.mistakes import read_snapshot, restore_pairs, save_snapshot
-from tests.node.standing import names
+from tests.node.identity import names
 from tests.standby.rig import Pair, simulated_runtime, start_standby
 from tests.starts.cases import Past
 from trioetcd.api import messages as m

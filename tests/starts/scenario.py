@@ -47,8 +47,8 @@ HEAD_START_SECONDS = 0.05
 SLOWER_POLLS = {
     ("node.consensus.ticking", "_POLL_SECONDS"): 0.5,
     ("node.background.directories", "INTERVAL_SECONDS"): 60,
-    ("node.background.lease_expiry", "POLL_SECONDS"): 60,
-    ("node.background.removed_files", "INTERVAL_SECONDS"): 60,
+    ("node.leases.expiry", "POLL_SECONDS"): 60,
+    ("node.space.removed_files", "INTERVAL_SECONDS"): 60,
     ("node.space.defragment", "CHECK_SECONDS"): 60,
     ("node.v2.expiry", "POLL_SECONDS"): 60,
     ("frontend.grpc.server", "_TICK_SECONDS"): 60,

@@ -19,7 +19,7 @@ from tests.starts.promise import Verdict, cell_of, verdicts_in
 from tests.starts.root_password import protected
 from tests.starts.scenario import ORDERS, run_case
 from tests.starts.table import read_table
-from trioetcd.node.standing.foreign_peers import ForeignPeers
+from trioetcd.node.identity.foreign_peers import ForeignPeers
 
 CASES = [case for suite in SUITES.values() for case in cases_of(suite)]
 STRIDE = 97  # a prime, so that the slice does not follow one state

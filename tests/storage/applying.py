@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from trioetcd.api import messages as m
-from trioetcd.slicing import complete
+from trioetcd.scheduling.slicing import complete
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.mvcc.reader import StoredKvs
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal

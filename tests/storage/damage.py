@@ -22,8 +22,8 @@ from typing import NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import simulate

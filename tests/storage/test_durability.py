@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from tests.harness.syncs import Syncs
 from trioetcd.cli import main
-from trioetcd.storage.filesystem import OsFileSystem, UnsyncedFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem, UnsyncedFileSystem
 
 
 def test_the_directories_behind_a_link_and_above_a_relative_path_are_synced(tmp_path, monkeypatch):
@@ -46,7 +46,7 @@ def test_a_new_directory_of_certificates_is_synced(tmp_path, monkeypatch):
 
 def test_the_deletion_of_a_retired_key_is_synced(tmp_path, monkeypatch):
     listings = []
-    monkeypatch.setattr("trioetcd.storage.syscalls.sync_all", lambda _: listings.append({*tmp_path.iterdir()}))
+    monkeypatch.setattr("trioetcd.storage.disk.syscalls.sync_all", lambda _: listings.append({*tmp_path.iterdir()}))
     for command in ("ca", "rotate-ca", "retire-ca"):
         assert CliRunner().invoke(main, ["cert", command, f"--dir={tmp_path}"]).exit_code == 0
     assert listings[-1] == {tmp_path / "ca.pem", tmp_path / "ca.key"}

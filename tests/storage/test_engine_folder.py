@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.engine.transfer import write_engine
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.testing.disk import MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 

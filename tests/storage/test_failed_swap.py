@@ -13,9 +13,9 @@ import trio
 from trio.testing import MockClock
 
 from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import DiskFailure, OsFileSystem
 from trioetcd.storage.engine.folder import EngineFolder, LevelEngineFolder, Receiver
 from trioetcd.storage.engine.transfer import write_pairs
-from trioetcd.storage.filesystem import DiskFailure, OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.storage.descriptors import replace_syncs
-from trioetcd.storage.filesystem import (
+from trioetcd.storage.disk.filesystem import (
     DirectoryInUse,
     DiskFailure,
     FileSystem,
@@ -124,7 +124,7 @@ def test_locking_a_locked_directory_fails_and_reports_the_pid_of_the_holder(tmp_
 def test_the_directory_lock_is_released_when_the_holding_process_is_killed(tmp_path: Path) -> None:
     program = (
         "import sys, pathlib\n"
-        "from trioetcd.storage.filesystem import lock_directory\n"
+        "from trioetcd.storage.disk.filesystem import lock_directory\n"
         f"with lock_directory(pathlib.Path({str(tmp_path)!r})):\n"
         "    print('held', flush=True)\n"
         "    sys.stdin.read()\n"

@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from tests.harness.mistakes import copy_disk, restore_member, save_snapshot, set_disk
-from trioetcd.standby.history_reader import fetch_history
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import history_of
 from trioetcd.storage.identity.history import (
@@ -24,6 +23,7 @@ from trioetcd.storage.identity.history import (
 )
 from trioetcd.storage.identity.lineage import Lineage
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.standby.history_reader import fetch_history
 
 
 async def write(member, count):

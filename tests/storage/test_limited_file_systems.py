@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.leveldb import LevelEngine
-from trioetcd.storage.filesystem import OsFileSystem
 
 
 def failing(number: int):

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 
 from tests.storage.applying import do
-from trioetcd import garbage
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.raft.types import ConfState
@@ -18,6 +17,7 @@ from trioetcd.storage.internal_ops import ClusterVersionSet, LeaseExpired, Lease
 from trioetcd.storage.machine import AppliedPosition, Committed, StateMachine
 from trioetcd.storage.requests import Proposal, RaftRequest
 from trioetcd.storage.schema import FORMER_POSITION, POSITION
+from trioetcd.util import gc_tuning as garbage
 
 
 class CountingEngine(MemoryEngine):

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from trioetcd.storage.filesystem import DirectoryInUse
+from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 
 FILE = Path("/d/file")

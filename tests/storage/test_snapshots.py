@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from trioetcd.raft.types import ConfState, SnapshotMetadata
-from trioetcd.storage.filesystem import DiskFailure
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalSnapshot
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem

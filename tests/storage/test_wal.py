@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
-from trioetcd.storage.filesystem import DiskFailure, OsFileSystem
+from trioetcd.storage.disk.filesystem import DiskFailure, OsFileSystem
 from trioetcd.storage.wal import WalDamage, WalSnapshot, WriteAheadLog, read_markers
 from trioetcd.storage.wal.record import pack
 from trioetcd.storage.wal.segment import SegmentName, SegmentReader

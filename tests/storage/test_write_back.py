@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.storage.descriptors import names_of, replace_syncs
-from trioetcd.storage import write_back
+from trioetcd.storage.disk import write_back
+from trioetcd.storage.disk.write_back import STEP_BYTES
 from trioetcd.storage.engine import EngineDamage, LevelEngine
-from trioetcd.storage.write_back import STEP_BYTES
 
 
 def run_barrier(path: Path, monkeypatch: pytest.MonkeyPatch, error: int = 0) -> list[object]:

@@ -69,8 +69,8 @@ async def _write_directory(folder: Path) -> dict[str, Any]:
 
     from trioetcd.api import messages as m
     from trioetcd.log import null_logger
+    from trioetcd.storage.disk.filesystem import OsFileSystem
     from trioetcd.storage.engine.folder import LevelEngineFolder
-    from trioetcd.storage.filesystem import OsFileSystem
     from trioetcd.testing.cluster import MemoryCluster
 
     running = folder / "running"

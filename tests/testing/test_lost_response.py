@@ -14,7 +14,7 @@ from etcd3gw.exceptions import ConnectionFailedError
 
 from tests.client.flavors import FLAVORS
 from trioetcd.client import EtcdError, Unavailable, put_op
-from trioetcd.slicing import SLICE_SIZE
+from trioetcd.scheduling.slicing import SLICE_SIZE
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd

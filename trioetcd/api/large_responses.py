@@ -16,7 +16,7 @@ from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.json_codec import encoder as json_encode
 from trioetcd.api.schema import Encoding
-from trioetcd.varint import varint
+from trioetcd.util.varint import varint
 
 
 class SlicedKvs(Protocol):

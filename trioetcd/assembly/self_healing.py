@@ -11,7 +11,7 @@ from trioetcd.node.environment import Environment
 from trioetcd.node.service.registry import Services
 from trioetcd.node.service.replacement import ReplacementService
 from trioetcd.node.supervisor import Run
-from trioetcd.peer.replacement import replacement_route
+from trioetcd.peer.calls.replacement import replacement_route
 from trioetcd.peer.server import PeerRoute
 from trioetcd.peer.transport import Transport
 

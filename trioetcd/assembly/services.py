@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from trioetcd.config import MemberConfig
-from trioetcd.node.admission import Admission
 from trioetcd.node.components import Components
 from trioetcd.node.environment import Environment
 from trioetcd.node.leader_calls import LeaderCalls
-from trioetcd.node.limiter import Limiter
+from trioetcd.node.limits.limiter import Limiter
 from trioetcd.node.maintenance.leader_transfer import LeaderTransfer
+from trioetcd.node.service.admission import Admission
 from trioetcd.node.service.auth import AuthService
 from trioetcd.node.service.cluster import ClusterService
 from trioetcd.node.service.concurrency import KeyQueues
@@ -24,9 +24,9 @@ from trioetcd.node.service.registry import Services
 from trioetcd.node.service.standby import StandbyService
 from trioetcd.node.service.watch import WatchService
 from trioetcd.node.service.writes import Writes
-from trioetcd.peer.leases import LeaseForwarder
-from trioetcd.peer.overviews import OverviewFetcher
-from trioetcd.peer.promotion import PromotionForwarder
+from trioetcd.peer.calls.leases import LeaseForwarder
+from trioetcd.peer.calls.overviews import OverviewFetcher
+from trioetcd.peer.calls.promotion import PromotionForwarder
 from trioetcd.peer.transport import Transport
 
 _FRAGMENT_OVERHEAD_BYTES: Final = 512 * 1024  # etcd splits watch responses at the size of its largest gRPC message

@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
 from trioetcd.config.layout import Layout
+from trioetcd.util import file_checks
 
 MOUNT_TABLE: Final = Path("/proc/self/mountinfo")
 """Unlike a comparison of devices, it also shows a bind mount within one file system."""
@@ -28,7 +28,7 @@ def explain_unreadable(error: OSError) -> str:
 
 def is_on_volume(path: Path, mounted: Collection[str]) -> bool:
     """Links are followed, and the path need not exist. Raises `OSError`."""
-    real = presence.real_path(path)
+    real = file_checks.real_path(path)
     return any(str(one) in mounted for one in (real, *real.parents))
 
 

@@ -13,17 +13,17 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
 from trioetcd.cli.process.cleanup import removed_if_killed
-from trioetcd.storage.filesystem import OsFile, OsFileSystem
-from trioetcd.storage.syscalls import UNSUPPORTED_ERRNOS
+from trioetcd.storage.disk.filesystem import OsFile, OsFileSystem
+from trioetcd.storage.disk.syscalls import UNSUPPORTED_ERRNOS
+from trioetcd.util import file_checks
 
 _CREATE: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0)
 
 
 def require_new(path: Path) -> None:
     """Raise FileExistsError if writing to `path` would replace something. A stream is not replaced."""
-    if presence.is_directory(path) or (presence.is_file(path) and not is_stdout(path)):
+    if file_checks.is_directory(path) or (file_checks.is_file(path) and not is_stdout(path)):
         raise FileExistsError(f"{path} already exists")
 
 
@@ -31,7 +31,7 @@ def is_stdout(path: Path) -> bool:
     """Return True if `path` is `-` or names standard output, which then must not carry messages."""
     if str(path) == "-":
         return True
-    status = presence.status_of(path)
+    status = file_checks.status_of(path)
     try:
         return status is not None and os.path.samestat(status, os.fstat(1))
     except OSError as error:
@@ -48,7 +48,7 @@ def output_file(path: Path, *, keep_mode: bool = False, streams: bool = False) -
     replaces. Symlinks are followed. Standard output, a pipe or a device gets the content once it is complete or, with
     `streams`, as it is written.
     """
-    if (is_piped := is_stdout(path)) or (presence.exists(path) and not presence.is_file(path)):
+    if (is_piped := is_stdout(path)) or (file_checks.exists(path) and not file_checks.is_file(path)):
         # Opening /dev/stdout again would truncate a file that the shell appends to.
         with os.fdopen(os.dup(1), "wb") if is_piped else path.open("wb") as stream:
             if streams:
@@ -59,7 +59,7 @@ def output_file(path: Path, *, keep_mode: bool = False, streams: bool = False) -
                 staged.seek(0)
                 shutil.copyfileobj(staged, stream)
         return
-    path = presence.real_path(path)
+    path = file_checks.real_path(path)
     # Unlike with mkstemp, the name is known before the file exists, so no signal can come too early to remove it.
     temporary = path.with_name(f"{path.name}.{secrets.token_hex(4)}.part")
     with removed_if_killed(temporary), os.fdopen(os.open(temporary, _CREATE, 0o600), "w+b") as file:
@@ -68,7 +68,7 @@ def output_file(path: Path, *, keep_mode: bool = False, streams: bool = False) -
             file.flush()
             OsFile(file.fileno()).sync()
             file.close()  # Windows cannot rename an open file
-            if keep_mode and presence.exists(path):
+            if keep_mode and file_checks.exists(path):
                 _copy_access(path, temporary)
             temporary.replace(path)
         finally:

@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 
 import click
 
-from trioetcd import presence
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.input_file import InputFile
+from trioetcd.util import file_checks
 
 
 class _Packing(NamedTuple):
@@ -61,7 +61,7 @@ class SnapshotFile(InputFile):
 def _packing_of(path: Path) -> _Packing | None:
     from trioetcd.storage.legacy_snapshots import is_former  # noqa: PLC0415 # keeps startup fast
 
-    if not presence.is_file(path) or is_former(path):  # that format has the user's data where tar has its signature
+    if not file_checks.is_file(path) or is_former(path):  # that format has the user's data where tar has its signature
         return None
     with path.open("rb") as file:
         start = file.read(_START_BYTES)
@@ -72,11 +72,13 @@ def _explain(path: Path, packing: _Packing) -> str:
     if not packing.extract and path.name.endswith(_TAR_SUFFIXES):
         packing = _TAR
     problem = f"{path} is a {packing.name} archive" if packing.extract else f"{path} is compressed with {packing.name}"
-    if not presence.is_file(path):  # a pipe, which has been consumed
+    if not file_checks.is_file(path):  # a pipe, which has been consumed
         if packing.extract:
             return f"{problem}: extract it, and pass the snapshot that it contains"
         return f"{problem}: add `| {packing.name} -dc` to the command that writes to this pipe"
-    file = shlex.quote(str(presence.real_path(path)))  # zstd ignores links, and a relative path may start with a dash
+    file = shlex.quote(
+        str(file_checks.real_path(path))
+    )  # zstd ignores links, and a relative path may start with a dash
     if packing.extract:
         folder = _unused_name("")
         command = f"mkdir -m 700 {folder} && {packing.extract.format(file=file, folder=folder)}"
@@ -88,4 +90,4 @@ def _explain(path: Path, packing: _Packing) -> str:
 def _unused_name(suffix: str) -> str:
     """Return a name in the working directory, because backups are often mounted read-only."""
     names = (f"unpacked{f'-{number}' if number > 1 else ''}{suffix}" for number in count(1))
-    return next(name for name in names if presence.status_of(Path(name), follow_symlinks=False) is None)
+    return next(name for name in names if file_checks.status_of(Path(name), follow_symlinks=False) is None)

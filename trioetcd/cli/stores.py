@@ -13,9 +13,9 @@ from pathlib import Path
 
 import click
 
-from trioetcd.backup.stores import Cipher, Store
-from trioetcd.backup.stores.aws_variables import clean_variables
-from trioetcd.backup.stores.directory import Directory
+from trioetcd.tools.backup.stores import Cipher, Store
+from trioetcd.tools.backup.stores.aws_variables import clean_variables
+from trioetcd.tools.backup.stores.directory import Directory
 
 
 def is_url(location: str) -> bool:
@@ -31,7 +31,7 @@ def open_store(location: str) -> Store:
     if not re.fullmatch(r"s3://[\w.-]+(/.*)?", location, re.ASCII):
         raise click.UsageError("the only supported URLs are s3://BUCKET and s3://BUCKET/PATH")
     with _backup_extra("S3"):
-        from trioetcd.backup.stores.bucket import Bucket  # noqa: PLC0415 # optional
+        from trioetcd.tools.backup.stores.bucket import Bucket  # noqa: PLC0415 # optional
     try:
         clean_variables(os.environ)
     except ValueError as error:
@@ -57,7 +57,7 @@ def _recipients(_: click.Context, __: click.Parameter, keys: tuple[str, ...]) ->
     if not keys:
         return None
     with _backup_extra("Encryption"):
-        from trioetcd.backup.stores.encryption import encrypt_to  # noqa: PLC0415 # optional
+        from trioetcd.tools.backup.stores.encryption import encrypt_to  # noqa: PLC0415 # optional
     try:
         return encrypt_to(keys)
     except ValueError as error:
@@ -68,7 +68,7 @@ def _identities(_: click.Context, __: click.Parameter, files: tuple[Path, ...]) 
     if not files:
         return None
     with _backup_extra("Decryption"):
-        from trioetcd.backup.stores.encryption import decrypt_with  # noqa: PLC0415 # optional
+        from trioetcd.tools.backup.stores.encryption import decrypt_with  # noqa: PLC0415 # optional
     try:
         return decrypt_with(files)
     except (OSError, ValueError) as error:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import click
 
-from trioetcd.go_values import BOOLEANS
+from trioetcd.util.go_values import BOOLEANS
 
 
 class Token(NamedTuple):

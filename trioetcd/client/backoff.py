@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.delays import DoublingDelay
+from trioetcd.util.delays import DoublingDelay
 
 _SECONDS: Final = (0.05, 2.0)  # initial and maximum delay
 

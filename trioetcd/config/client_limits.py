@@ -20,7 +20,7 @@ import yaml
 
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.yaml_nodes import NULL, compose, merged_entries, type_name
-from trioetcd.fairness.limits import LOCAL, Entry, Limits, Network
+from trioetcd.scheduling.fairness.limits import LOCAL, Entry, Limits, Network
 
 FILE_BYTES_MAX: Final = 256 << 10
 _SECTIONS: Final = ("default", "users", "addresses")

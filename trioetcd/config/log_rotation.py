@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from trioetcd import json_text
 from trioetcd.config.errors import ConfigError
+from trioetcd.util import json_text
 
 _SIZE_DEFAULT_MB: Final = 100
 

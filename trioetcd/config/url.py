@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.passwords import hide_in_urls
-from trioetcd.host_names import address_of, canonical, to_dial, with_port
+from trioetcd.util.host_names import address_of, canonical, to_dial, with_port
 
 SCHEMES: Final = frozenset({"http", "https", "unix", "unixs"})
 SCHEMES_OF_PATHS: Final = frozenset({"unix", "unixs"})
@@ -23,7 +23,7 @@ _SHORT_PATH: Final = re.compile(r"^(unixs?:)/(?!/)")  # unix:/FILE, which etcd's
 class Url(NamedTuple):
     """A member URL. `host` has no IPv6 brackets, and `str()` formats the URL as etcd does.
 
-    `host` keeps its escapes. `trioetcd.host_names` converts it for sockets, headers and certificates.
+    `host` keeps its escapes. `trioetcd.util.host_names` converts it for sockets, headers and certificates.
 
     For a Unix socket, `host` is the path and `port` is 0.
     """

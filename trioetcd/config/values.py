@@ -6,12 +6,12 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
-from trioetcd import go_values
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.flag import Flag, Kind
 from trioetcd.config.flags import FLAGS
 from trioetcd.config.url import parse_urls
-from trioetcd.go_values import BOOLEANS
+from trioetcd.util import go_values
+from trioetcd.util.go_values import BOOLEANS
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,99}")  # Python refuses to convert thousands of digits
 _UNIT: Final = re.compile(r"\b(milliseconds|seconds|years|bytes)\b")

@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
+from trioetcd.frontend.http.response_headers import Cors
+from trioetcd.frontend.http.routes import Routes, build_routes
 from trioetcd.frontend.listener import ClientListener
 from trioetcd.frontend.member import FrontendMember, Services
-from trioetcd.frontend.response_headers import Cors
-from trioetcd.frontend.routes import Routes, build_routes
 
 __all__ = ["ClientListener", "Cors", "FrontendMember", "Routes", "Services", "build_routes"]

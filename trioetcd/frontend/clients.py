@@ -8,14 +8,13 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig
-from trioetcd.fairness.clients import Clients
-from trioetcd.frontend.browsers import BrowserPolicy
-from trioetcd.frontend.client_page import client_routes
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
-from trioetcd.frontend.hosts import Table, guard_hosts
+from trioetcd.frontend.http.browsers import BrowserPolicy
+from trioetcd.frontend.http.client_page import client_routes
+from trioetcd.frontend.http.hosts import Table, guard_hosts
+from trioetcd.frontend.http.response_headers import TEXT, Cors
+from trioetcd.frontend.http.routes import Fixed, Route, Routes, build_metrics_routes, build_routes
 from trioetcd.frontend.listener import ClientListener
-from trioetcd.frontend.response_headers import TEXT, Cors
-from trioetcd.frontend.routes import Fixed, Route, Routes, build_metrics_routes, build_routes
 from trioetcd.net.http11 import DateField
 from trioetcd.net.sockets import EpollReader
 from trioetcd.node.background.file_descriptors import client_connections_max
@@ -25,6 +24,7 @@ from trioetcd.node.monitoring.client_table import ClientTable
 from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.node.monitoring.overview import ClusterOverview
 from trioetcd.node.v2.services import V2Services
+from trioetcd.scheduling.fairness.clients import Clients
 
 METRICS_CONNECTIONS_MAX: Final = 64
 
@@ -138,7 +138,7 @@ class ClientFrontEnd:
         sample = self._environment.sample_stacks
         if sample is None or not self._config.enable_pprof:
             return {}
-        from trioetcd.frontend.pprof import pprof_rows  # noqa: PLC0415 # rarely enabled
+        from trioetcd.frontend.http.pprof import pprof_rows  # noqa: PLC0415 # rarely enabled
 
         return pprof_rows(sample=sample, command_line=self._environment.command_line, cors=self._cors)
 

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple, Protocol
 
 import trio
 
-from trioetcd.fairness.flows import STEP_COST, TASK_COST
-from trioetcd.frontend.handlers import InlineHandler
-from trioetcd.frontend.hosts import Table
+from trioetcd.frontend.http.handlers import InlineHandler
+from trioetcd.frontend.http.hosts import Table
 from trioetcd.frontend.metadata import inline_metadata
-from trioetcd.hangups import serving_client
 from trioetcd.net.http11 import BadRequest, HttpError, PendingResponse, Phase, Reaper, Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext
+from trioetcd.scheduling.fairness.flows import STEP_COST, TASK_COST
+from trioetcd.scheduling.hangups import serving_client
 
 _HTTP2: Final = b"PRI "
 _CLOSE_SECONDS: Final = 1.0

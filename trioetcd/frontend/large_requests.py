@@ -7,9 +7,9 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from trioetcd.fairness.lock import FairLock
-from trioetcd.slicing import Unfinished, first_slice
-from trioetcd.slicing.scheduling import run_slices
+from trioetcd.scheduling.fairness.lock import FairLock
+from trioetcd.scheduling.slicing import Unfinished, first_slice
+from trioetcd.scheduling.slicing.runner import run_slices
 
 T = TypeVar("T")
 

@@ -10,12 +10,10 @@ from typing import NamedTuple
 import trio
 
 from trioetcd.api.schema import Encoding
-from trioetcd.fairness.clients import Clients
-from trioetcd.fairness.flows import Flow, current_flow
-from trioetcd.frontend.browsers import BrowserGuard, BrowserPolicy
 from trioetcd.frontend.connection import FirstBytes, Http1Session, Session
 from trioetcd.frontend.grpc import GrpcServer
-from trioetcd.frontend.hosts import Table
+from trioetcd.frontend.http.browsers import BrowserGuard, BrowserPolicy
+from trioetcd.frontend.http.hosts import Table
 from trioetcd.log import Logger
 from trioetcd.net.http11 import (
     DateField,
@@ -32,6 +30,8 @@ from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.net.tls.server import HTTP1, HTTP1_OR_2
 from trioetcd.node.calls import CallContext
 from trioetcd.node.errors import is_fatal
+from trioetcd.scheduling.fairness.clients import Clients
+from trioetcd.scheduling.fairness.flows import Flow, current_flow
 
 
 class ListenerStatus(NamedTuple):

@@ -10,9 +10,9 @@ from trioetcd.api.services import Rpc
 from trioetcd.config.version import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls
 from trioetcd.node.calls import CallContext, TwoSteps
-from trioetcd.node.charges import Charges
+from trioetcd.node.limits.charges import Charges
 from trioetcd.node.methods import Method
-from trioetcd.slicing import Slices
+from trioetcd.scheduling.slicing import Slices
 
 
 class LeaderMonitor(Protocol):

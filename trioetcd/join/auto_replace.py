@@ -14,8 +14,8 @@ of step 3 permits step 4 (`storage/vacancies.py`). If it finds a successor alrea
 the successor may have acknowledged entries from a directory that is also lost. After step 5, its ID shows that it is to
 be promoted.
 
-Before each request, the member meets the peer (`peer/meetings.py`). A stale name could otherwise lead it to a twin
-cluster, where it would remove the member that has the same peer URL.
+Before each request, the member meets the peer (`peer/identity/meetings.py`). A stale name could otherwise lead it to a
+twin cluster, where it would remove the member that has the same peer URL.
 
 The empty directory never votes or acknowledges under an ID that has done so before, so Raft's guarantees hold.
 """
@@ -48,17 +48,17 @@ from trioetcd.join.probes import answering_probes
 from trioetcd.join.replace import remove_if_down
 from trioetcd.log import Logger, Throttle, null_logger
 from trioetcd.node.environment import Environment
+from trioetcd.node.identity.statement import Meeting, Statement
 from trioetcd.node.service.cluster import ClusterService
-from trioetcd.node.standing.statement import Meeting, Statement
 from trioetcd.node.startup.decision import Replacing
 from trioetcd.node.startup.joining import Joining, how_to_join
-from trioetcd.parking import cancel_at
+from trioetcd.peer.calls.remote import fetch_cluster
+from trioetcd.peer.calls.replacement import ReplacementClient
 from trioetcd.peer.errors import PeerFailure, PeerRefused
-from trioetcd.peer.meetings import Meetings, visiting
-from trioetcd.peer.remote import fetch_cluster
-from trioetcd.peer.replacement import ReplacementClient
+from trioetcd.peer.identity.meetings import Meetings, visiting
 from trioetcd.peer.status import REPEAT_SECONDS
 from trioetcd.peer.timeouts import PeerTimeouts
+from trioetcd.scheduling.waiters import cancel_at
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.vacancies import is_replacement, replaces_voter

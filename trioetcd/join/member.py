@@ -28,7 +28,7 @@ from trioetcd.join.membership import (
     remove,
 )
 from trioetcd.log import Logger
-from trioetcd.parking import cancel_at
+from trioetcd.scheduling.waiters import cancel_at
 from trioetcd.storage.vacancies import is_replacement
 
 _REFUSED_SECONDS_MAX: Final = 60.0

@@ -12,11 +12,11 @@ import trio
 from trioetcd.client.blocks import beside
 from trioetcd.config import MemberConfig
 from trioetcd.frontend.clients import METRICS_CONNECTIONS_MAX
-from trioetcd.frontend.health import HealthResult
+from trioetcd.frontend.http.health import HealthResult
+from trioetcd.frontend.http.pages import HealthHandler
+from trioetcd.frontend.http.response_headers import TEXT, Cors
+from trioetcd.frontend.http.routes import Route, Routes
 from trioetcd.frontend.listener import ClientListener
-from trioetcd.frontend.pages import HealthHandler
-from trioetcd.frontend.response_headers import TEXT, Cors
-from trioetcd.frontend.routes import Route, Routes
 from trioetcd.node.environment import Environment
 from trioetcd.node.startup.preflight import listening
 

@@ -21,12 +21,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, cast
 
-from trioetcd import json_text
 from trioetcd.config import ConfigError, LogConfig
 from trioetcd.config.log_rotation import Rotation
 from trioetcd.log.background import BackgroundWriter
 from trioetcd.log.files import LogFile
 from trioetcd.log.journal import PRIORITIES, Journal
+from trioetcd.util import json_text
 
 __all__ = ["LogSink", "Logger", "Throttle", "make_logger", "null_logger", "open_file", "open_sink"]
 

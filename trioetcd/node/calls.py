@@ -14,8 +14,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.schema import Encoding
-from trioetcd.fairness.flows import OWN, Flow
-from trioetcd.parking import Parked, Waiter
+from trioetcd.scheduling.fairness.flows import OWN, Flow
+from trioetcd.scheduling.waiters import Parked, Waiter
 
 
 class CallContext(NamedTuple):

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from trioetcd.error_groups import leaves
 from trioetcd.raft.errors import RaftInvariantError
+from trioetcd.storage.disk.filesystem import DiskFailure, FilesLost
 from trioetcd.storage.engine import EngineDamage
-from trioetcd.storage.filesystem import DiskFailure, FilesLost
 from trioetcd.storage.wal.record import WalDamage
+from trioetcd.util.error_groups import leaves
 
 STORAGE_FAILURES: Final = (DiskFailure, EngineDamage, FilesLost, WalDamage)
 """Each of these has a message that names the file, the cause and the remedy."""

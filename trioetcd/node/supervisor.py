@@ -23,11 +23,11 @@ from typing import Final
 import trio
 
 from trioetcd.config.layout import Layout
-from trioetcd.error_groups import leaves
 from trioetcd.log import Logger, Throttle
 from trioetcd.node.errors import STORAGE_FAILURES, is_fatal
+from trioetcd.storage.disk.filesystem import NO_DESCRIPTOR_ERRNOS, NO_SPACE_ERRNOS, DiskFailure
 from trioetcd.storage.engine import EngineClosed
-from trioetcd.storage.filesystem import NO_DESCRIPTOR_ERRNOS, NO_SPACE_ERRNOS, DiskFailure
+from trioetcd.util.error_groups import leaves
 
 Run = Callable[..., Awaitable[None]]
 """A component's `run` method, suitable for `nursery.start`."""

@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from trioetcd.config.url import is_peer_url
-from trioetcd.host_names import to_dial, with_port
 from trioetcd.storage.identity.claims import Claim, ClaimHeader
+from trioetcd.util.host_names import to_dial, with_port
 
 Version = tuple[int, int]
 """Major and minor version, which compatibility depends on."""

@@ -12,8 +12,8 @@ from typing import Final
 import trio
 
 from trioetcd.net.http11 import ClientConnection
-from trioetcd.parking import Signal
 from trioetcd.peer.guarded import GuardedStream
+from trioetcd.scheduling.waiters import Signal
 
 REUSE_SECONDS: Final = 10.0
 """How long a connection may stay idle. The peer would close it after 30 seconds."""

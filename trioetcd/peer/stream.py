@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from trioetcd.net.tls.reasons import TlsFailure
-from trioetcd.parking import Signal
 from trioetcd.peer.checks import HISTORY_MISMATCH
 from trioetcd.peer.errors import PeerFailure, PeerGone, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_TARGET, DamagedFrame, decode_frame, encode_frame
@@ -27,6 +26,7 @@ from trioetcd.peer.link import Link
 from trioetcd.peer.mailbox import Mailbox
 from trioetcd.peer.timeouts import HEARTBEAT_SECONDS
 from trioetcd.raft.types import Message
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.requests import NEWEST_REQUEST
 
 if TYPE_CHECKING:

@@ -12,7 +12,6 @@ from trioetcd.log import Logger, Throttle
 from trioetcd.node.background.file_descriptors import IDLE_PEER_CONNECTIONS_MAX
 from trioetcd.node.environment import Dialer
 from trioetcd.node.protocols import PeerInfo, TransportStatus
-from trioetcd.parking import Signal
 from trioetcd.peer.headers import PeerHeaders, PeerIdentity
 from trioetcd.peer.inbox import Inbox
 from trioetcd.peer.link import Link
@@ -23,6 +22,7 @@ from trioetcd.peer.status import PeerCounters
 from trioetcd.peer.stream import StreamWriter
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS, PeerTimeouts
 from trioetcd.raft.types import Message
+from trioetcd.scheduling.waiters import Signal
 
 LOG_INTERVAL_SECONDS: Final = 10.0
 """Minimum interval between log messages about the same peer error."""

@@ -21,12 +21,12 @@ from trio_websocket import ConnectionRejected, WebSocketConnection
 from trio_websocket import wrap_client_stream as _wrap_client_stream
 from trio_websocket import wrap_server_stream as _wrap_server_stream
 
-from trioetcd.error_groups import first_error
 from trioetcd.net.http11 import HeaderList, Headers
 from trioetcd.peer.errors import PeerFailure, PeerRefused
 from trioetcd.peer.framing import FRAME_BYTES_MAX
 from trioetcd.peer.guarded import GuardedStream
 from trioetcd.peer.websocket_frames import MessageReader, binary_message
+from trioetcd.util.error_groups import first_error
 
 _HANDSHAKE_EXTRA_SECONDS: Final = 2.0
 """The whole handshake may take this much longer than one read or write, whose own timeout gives a clearer error."""

@@ -16,7 +16,7 @@ from trioetcd.net.tls.expiry import Expiry
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.node.startup.ownership import CERTIFICATES, check_owner
 from trioetcd.peer.timeouts import PeerTimeouts
-from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.disk.filesystem import FileSystem
 
 
 class MemberTls(NamedTuple):

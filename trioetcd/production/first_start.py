@@ -14,7 +14,7 @@ def has_log(wal_directory: Path) -> bool:
     Raises `StartRefused` if that is unknown. A new member that was taken for an old one would skip its discovery and
     the checks of its flags, and found a cluster of its own.
     """
-    from trioetcd.storage.filesystem import OsFileSystem, how_to_fix  # noqa: PLC0415 # invalid flags do not need it
+    from trioetcd.storage.disk.filesystem import OsFileSystem, how_to_fix  # noqa: PLC0415 # invalid flags do not need it
     from trioetcd.storage.wal import WalDamage, WriteAheadLog  # noqa: PLC0415 # as above
 
     try:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import socket
 
-from trioetcd.host_names import to_dial, to_verify
 from trioetcd.net.sockets.resolver import addresses_of
+from trioetcd.util.host_names import to_dial, to_verify
 
 
 async def resolve(host: str) -> frozenset[str]:

@@ -11,12 +11,12 @@ from urllib.parse import urlsplit
 import trio
 
 from trioetcd.config import SCHEMES_OF_PATHS, SCHEMES_OF_TLS, Url, parse_url
-from trioetcd.host_names import to_dial
 from trioetcd.net.sockets import LeanSocketStream, connect
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.listener import TlsListener
 from trioetcd.net.tls.server import TlsServer
 from trioetcd.production.unix_socket import UnixListener
+from trioetcd.util.host_names import to_dial
 
 Listener = trio.abc.Listener[trio.SocketStream]
 

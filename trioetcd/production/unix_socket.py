@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from trioetcd import presence
+from trioetcd.util import file_checks
 
 PATH_BYTES_MAX: Final = 107
 """Linux allows 108 bytes, including the trailing NUL. Python's own error for a longer path has no errno."""
@@ -52,7 +52,7 @@ class UnixListener(trio.abc.Listener[trio.SocketStream]):
 
 
 def _remove_stale(path: Path) -> None:
-    if not presence.is_socket(path):
+    if not file_checks.is_socket(path):
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)

@@ -24,7 +24,7 @@ from trioetcd.raft.types import (
     Entry,
     EntryType,
 )
-from trioetcd.varint import VarintOverflow, read_varint, varint
+from trioetcd.util.varint import VarintOverflow, read_varint, varint
 
 _VARINT = 0
 _BYTES = 2

@@ -12,7 +12,7 @@ from itertools import accumulate, takewhile
 from operator import attrgetter
 
 from trioetcd.raft.types import NO_LIMIT, Entry
-from trioetcd.varint import varint_size
+from trioetcd.util.varint import varint_size
 
 _data_of = attrgetter("data")
 

@@ -35,8 +35,8 @@ _Attached = bytes | list[bytes] | SortedKeys | None
 class Lease:
     """A lease. `remaining_ttl_seconds` is 0 until a checkpoint sets it.
 
-    `expires_at` is not replicated and is used only by the leader (`node/lessor.py`). Storing it here avoids a separate
-    timer object for each of possibly millions of leases.
+    `expires_at` is not replicated and is used only by the leader (`node/leases/lessor.py`). Storing it here avoids a
+    separate timer object for each of possibly millions of leases.
     """
 
     __slots__ = ("_attached", "expires_at", "id", "remaining_ttl_seconds", "ttl_seconds")
@@ -146,7 +146,7 @@ class LeaseTable(Mapping[int, Lease]):
 
 
 class LeaseListener:
-    """Is notified of applied changes. This class ignores them; a member's listener is `node.lessor.Lessor`."""
+    """Is notified of applied changes. This class ignores them; a member's listener is `node.leases.lessor.Lessor`."""
 
     def note_granted(self, lease: Lease) -> None: ...
 

@@ -21,7 +21,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.metrics import Durations
 from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
-from trioetcd.slicing import SLICE_SIZE, Allowance, Slices, SliceSize, run_to_completion
+from trioetcd.scheduling.slicing import SLICE_SIZE, Allowance, Slices, SliceSize, run_to_completion
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
@@ -549,7 +549,7 @@ class StateMachine:
         for name, component in self._components.items():
             component.take_over(components[name])
         self.watch_hub.rebind(self.store)
-        # The garbage collector never visits what a member loaded at startup (`garbage.py`), so leave it no cycles.
+        # The garbage collector never visits what a member loaded at startup (`gc_tuning.py`), so leave it no cycles.
         store.retire()
         for component in components.values():
             component.changes = {}

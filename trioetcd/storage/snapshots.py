@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.raft.types import SnapshotMetadata
-from trioetcd.storage.filesystem import TEMPORARY_SUFFIX, DiskFailure, FileSystem, read_file, replace_file
+from trioetcd.storage.disk.filesystem import TEMPORARY_SUFFIX, DiskFailure, FileSystem, read_file, replace_file
 from trioetcd.storage.wal.record import WalSnapshot, crc32c, decode_snapshot, pack, snapshot_file_name
 
 _MAGIC: Final = b"tesnap01"

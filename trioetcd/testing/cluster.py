@@ -29,7 +29,7 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import InitialMember, MemberConfig, Url, parse_url
 from trioetcd.log import Logger
-from trioetcd.slicing import SLICE_SIZE, SliceSize
+from trioetcd.scheduling.slicing import SLICE_SIZE, SliceSize
 from trioetcd.testing.member import MemoryMember, open_client
 from trioetcd.testing.network import MemoryNetwork
 

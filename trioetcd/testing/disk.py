@@ -18,7 +18,7 @@ from pathlib import Path
 from random import Random
 
 from trioetcd.client.misuse import needs_with
-from trioetcd.storage.filesystem import DirectoryInUse, FileIdentity
+from trioetcd.storage.disk.filesystem import DirectoryInUse, FileIdentity
 from trioetcd.testing.disk_content import CrashMode, Inode, NameChange, surviving_names
 
 __all__ = ["CrashMode", "MemoryFile", "MemoryFileSystem"]

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from tests.conformance.parsers.both import Input
 from trioetcd.config.flags import BY_NAME, Kind
-from trioetcd.go_values import BOOLEANS
+from trioetcd.util.go_values import BOOLEANS
 
 ADDRESSES = ("localhost", "127.0.0.1", "0.0.0.0", "10.0.1.7", "[::1]", "[::]", "[2001:db8::7]")
 HOSTS = (*ADDRESSES, "etcd-0.etcd.default.svc", "node_1", "db.example.com.")

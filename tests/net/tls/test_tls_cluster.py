@@ -21,7 +21,7 @@ from trioetcd.config import Url
 from trioetcd.config.tls import KeyPair, TlsConfig
 from trioetcd.config.url import parse_url
 from trioetcd.frontend import ClientListener, build_routes
-from trioetcd.frontend.hosts import guard_hosts
+from trioetcd.frontend.http.hosts import guard_hosts
 from trioetcd.log import null_logger
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.net.tls.client import TlsClient

@@ -43,7 +43,7 @@ from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.verification import weakness
 from trioetcd.production.certificates import member_tls
 from trioetcd.production.tcp import TcpDialer
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 
 # -- files
 

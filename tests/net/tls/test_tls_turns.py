@@ -13,9 +13,9 @@ from trio.testing import wait_all_tasks_blocked
 from tests.net.tls.authority import Authority, connected
 from tests.net.tls.handshakes import client_context, serving, shake
 from trioetcd.config.tls import TlsConfig
-from trioetcd.fairness.clients import Clients
-from trioetcd.fairness.flows import current_flow
 from trioetcd.net.tls.server import TlsServer
+from trioetcd.scheduling.fairness.clients import Clients
+from trioetcd.scheduling.fairness.flows import current_flow
 
 
 def client_hello(authority: Authority) -> bytes:

@@ -21,12 +21,12 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from trioetcd import json_text
 from trioetcd.api.errors import ApiError
 from trioetcd.config import StartRefused
 from trioetcd.config.auth import JwtTokens
 from trioetcd.node.auth.jwt import VERIFY_ONLY, SignedTokens
 from trioetcd.storage.auth.access import AuthInfo
+from trioetcd.util import json_text
 
 NOW = 1_800_000_000.0
 Claims = Mapping[str, Any]

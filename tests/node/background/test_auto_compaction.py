@@ -12,7 +12,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config.auto_compaction import AutoCompaction, PeriodicCompaction, RevisionCompaction
 from trioetcd.log import null_logger
-from trioetcd.node.background.auto_compaction import AutoCompactor
+from trioetcd.node.compaction.auto_compaction import AutoCompactor
 from trioetcd.node.leadership import Leadership
 from trioetcd.raft.types import NO_NODE, StateType
 from trioetcd.storage.engine.memory import MemoryEngine

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import trio
 from trio.testing import MockClock
 
-from trioetcd.node.background.removed_files import RemovedFiles
+from trioetcd.node.space.removed_files import RemovedFiles
 
 
 async def test_deleted_files_are_closed_off_the_event_loop(autojump_clock: MockClock) -> None:

@@ -12,8 +12,8 @@ from tests.storage.mvcc.watching import drain
 from trioetcd.api import messages as m
 from trioetcd.log import null_logger
 from trioetcd.metrics import Durations
-from trioetcd.node.background.compaction import PAUSE_SECONDS, Compactor
-from trioetcd.slicing import SliceSize, run_to_completion
+from trioetcd.node.compaction.compactor import PAUSE_SECONDS, Compactor
+from trioetcd.scheduling.slicing import SliceSize, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import watch_hub

@@ -11,7 +11,8 @@ from tests.node.maintenance.real_disks import Lines
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.node.calls import ANYONE
-from trioetcd.node.consensus import backlog, write_behind
+from trioetcd.node.consensus import backpressure as backlog
+from trioetcd.node.consensus import write_behind
 from trioetcd.raft.sizes import payload_size
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember

@@ -11,9 +11,9 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.node.consensus import proposals
-from trioetcd.parking import Parked
 from trioetcd.raft.types import Message, MessageType
-from trioetcd.storage.filesystem import DiskFailure
+from trioetcd.scheduling.waiters import Parked
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode

@@ -135,7 +135,7 @@ async def test_a_follower_that_responds_keeps_its_segments_while_its_disk_stalls
 
 
 async def test_a_follower_that_stops_acknowledging_gets_a_larger_but_bounded_window(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trioetcd.node.consensus.holds.INFLIGHT_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr("trioetcd.node.consensus.wal_holds.INFLIGHT_BYTES_MAX", 2_000_000)
     async with slow_transfer(monkeypatch, disk_seconds=0.01) as transfer:
         await transfer.write(50)
         transfer.leader.thread_seconds = 0.1  # delays its reads of the WAL

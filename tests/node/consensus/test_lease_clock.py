@@ -8,7 +8,7 @@ import trio
 from tests.node.lagging import slow_down_applier
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
-from trioetcd.node.consensus.lease_clock import LeaseClock
+from trioetcd.node.leases.clock import LeaseClock
 from trioetcd.testing.cluster import MemoryCluster
 
 TTL = 6

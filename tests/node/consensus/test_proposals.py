@@ -9,8 +9,6 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.fairness.flows import OWN
-from trioetcd.hangups import serving_client
 from trioetcd.node.consensus.in_flight import Batch
 from trioetcd.node.consensus.proposals import (
     DROPPED,
@@ -20,7 +18,9 @@ from trioetcd.node.consensus.proposals import (
     Proposals,
 )
 from trioetcd.node.consensus.waiting_writes import BATCH_BYTES_MAX, BATCH_REQUESTS_MAX
-from trioetcd.parking import Parked, Signal
+from trioetcd.scheduling.fairness.flows import OWN
+from trioetcd.scheduling.hangups import serving_client
+from trioetcd.scheduling.waiters import Parked, Signal
 from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.request_kinds import KINDS, Gate
 from trioetcd.storage.requests import Proposal, RaftRequest, decode_proposal, encode_proposal

@@ -9,10 +9,10 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.fairness.flows import OWN
 from trioetcd.node.consensus.reads import RETRY_SECONDS, LinearizableReads
 from trioetcd.node.leadership import Leadership
 from trioetcd.raft.types import NO_NODE, ReadState, StateType
+from trioetcd.scheduling.fairness.flows import OWN
 
 TIMEOUT_SECONDS = 7.0
 SELF, OTHER = 1, 2

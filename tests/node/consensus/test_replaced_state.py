@@ -7,8 +7,8 @@ import weakref
 import pytest
 import trio
 
-from trioetcd import garbage
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.util import gc_tuning as garbage
 
 
 @pytest.mark.slow

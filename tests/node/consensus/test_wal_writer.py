@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from trioetcd.node.consensus.wal_writer import WalBatch, WalWriter
-from trioetcd.parking import Signal
 from trioetcd.raft.types import APP_RESP, ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
+from trioetcd.scheduling.waiters import Signal
 
 
 @pytest.mark.parametrize(("index", "kept"), [(3, []), (5, []), (6, [5]), (8, [5, 6, 7])])

@@ -14,7 +14,7 @@ from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.node.background import purge
 from trioetcd.node.consensus import write_behind
-from trioetcd.slicing import SliceSize
+from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.testing.cluster import MemoryCluster

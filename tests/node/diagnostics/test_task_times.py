@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from trioetcd.node.diagnostics import task_tree
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 
 TASKS = 100
 A_TURN = 10

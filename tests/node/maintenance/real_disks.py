@@ -10,8 +10,8 @@ from pathlib import Path
 
 from trioetcd.config import LogConfig
 from trioetcd.log import LogSink, make_logger, null_logger
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 

@@ -17,7 +17,7 @@ from tests.storage.damage import member_on
 from trioetcd.api import messages as m
 from trioetcd.log import null_logger
 from trioetcd.metrics import Durations
-from trioetcd.node.background.compaction import Compactor
+from trioetcd.node.compaction.compactor import Compactor
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.space import defragment
 from trioetcd.storage.engine import LevelEngine, MemoryEngine, leveldb

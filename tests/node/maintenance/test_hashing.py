@@ -9,7 +9,7 @@ import trio.testing
 from tests.storage.applying import do, entry
 from trioetcd.api import messages as m
 from trioetcd.node.maintenance.hashing import hash_keys
-from trioetcd.slicing import SliceSize
+from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 

@@ -13,7 +13,7 @@ from trioetcd.client import EtcdError
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.space.quota_monitor import INTERVAL_SECONDS
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.mvcc.usage import Usage, estimate_usage, measure_history, prefix_of
 from trioetcd.testing.cluster import MemoryCluster
 

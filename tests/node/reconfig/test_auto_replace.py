@@ -14,6 +14,7 @@ import trio
 
 from tests.harness import earlier_members
 from tests.harness.mistakes import at_address, copy_disk, failure_of, set_disk, try_start
+from tests.node.identity.twins import stale_name
 from tests.node.remedies import (
     WITNESS,
     assert_is_voter,
@@ -23,14 +24,13 @@ from tests.node.remedies import (
     replace_as_advised,
     write_witness,
 )
-from tests.node.standing.twins import stale_name
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client import EtcdError
 from trioetcd.config import InitialMember, StartRefused, Url
+from trioetcd.peer.calls.replacement import ReplacementClient
+from trioetcd.peer.calls.requests import get, send
 from trioetcd.peer.errors import PeerRefused
-from trioetcd.peer.replacement import ReplacementClient
-from trioetcd.peer.requests import get, send
 from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.storage.members import Membership
 from trioetcd.testing.cluster import MemoryCluster

@@ -13,8 +13,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.reconfig.changes import Reconfiguration
-from trioetcd.parking import Signal
 from trioetcd.raft.types import ConfChange, ConfChangeType
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.machine import Outcome
 from trioetcd.storage.members import SUPERSEDED, Member, decode_member_context
 

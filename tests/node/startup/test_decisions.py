@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from trioetcd.config import InitialMember, MemberConfig, parse_url
-from trioetcd.node.standing.rules import Stop, judge
-from trioetcd.node.standing.statement import Meeting, Statement
+from trioetcd.node.identity.rules import Stop, judge
+from trioetcd.node.identity.statement import Meeting, Statement
 from trioetcd.node.startup.decision import Refusal, decide
 from trioetcd.node.startup.joining import Joining
 from trioetcd.storage.identity.claims import Claim

@@ -19,7 +19,7 @@ from trioetcd.api import messages as m
 from trioetcd.log import null_logger
 from trioetcd.nursery_server import run_member
 from trioetcd.production.environment import production_environment
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 

@@ -11,7 +11,7 @@ import trio
 from tests.harness.mistakes import copy_disk, set_disk
 from tests.node.remedies import WITNESS, peer_url, write_witness
 from trioetcd.api import messages as m
-from trioetcd.storage.filesystem import replace_file
+from trioetcd.storage.disk.filesystem import replace_file
 from trioetcd.testing.cluster import MemoryCluster
 
 

@@ -17,8 +17,8 @@ from tests.harness.mistakes import (
     start_together,
     try_start,
 )
+from tests.node.identity.names import name_server
 from tests.node.remedies import assert_is_voter, error_of, write_witness
-from tests.node.standing.names import name_server
 from tests.node.startup.observing import follower_of, is_serving
 from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster

@@ -29,9 +29,9 @@ from tests.harness.mistakes import (
 )
 from tests.node.remedies import assert_is_voter, error_of, join, replace_as_advised, write_witness
 from tests.node.startup.observing import Logs, follower_of, is_serving, write
-from trioetcd.node.standing.reports import OWN_MISPLACED, PEER_MISPLACED
-from trioetcd.peer.duplicates import OwnAddress
-from trioetcd.peer.meetings import Meetings
+from trioetcd.node.identity.standing import OWN_MISPLACED, PEER_MISPLACED
+from trioetcd.peer.identity.duplicates import OwnAddress
+from trioetcd.peer.identity.meetings import Meetings
 from trioetcd.storage.identity.claims import BLANK, ClaimHeader
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -11,7 +11,7 @@ import pytest
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.log import make_logger, null_logger, open_sink
 from trioetcd.node.startup.ownership import FORMAT, OWN_NAME, OWNER_FILE, check_owner, owner_of, write_owner
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.testing.disk import CrashMode, MemoryFileSystem
 
 

@@ -32,7 +32,7 @@ from trioetcd.cli.member import serve
 from trioetcd.config import ConfigError, InitialMember, StartRefused, parse_url
 from trioetcd.node.startup import ownership
 from trioetcd.node.startup.ownership import RESTORING
-from trioetcd.peer import compatibility, fetching
+from trioetcd.peer.identity import compatibility, fetching
 from trioetcd.testing.cluster import MemoryCluster
 
 WAL = Path("/data/member/wal")

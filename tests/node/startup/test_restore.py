@@ -11,9 +11,9 @@ from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
 from trioetcd.log import null_logger
 from trioetcd.node.startup.restore import restore
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.engine.transfer import TransferDamage, write_engine
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.testing.cluster import MemoryCluster
 
 

@@ -20,7 +20,7 @@ from tests.storage.auth.asking import (
     refused,
 )
 from trioetcd.api import messages as m
-from trioetcd.slicing import SliceSize
+from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.internal_ops import TokenGranted

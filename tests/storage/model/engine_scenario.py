@@ -9,8 +9,8 @@ from tests.storage.model.engine_faults import FaultSteps
 from tests.storage.model.engine_splits import SplitSteps
 from tests.storage.model.file_calls import Killed
 from tests.storage.model.scenario import Crash
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import EngineDamage, TidyingFailed
-from trioetcd.storage.filesystem import DiskFailure
 
 STEPS = 70
 _COMMON = {"write": 3, "step_flush": 3, "write_and_flush": 3, "delete_many": 1, "read": 1, "compact": 0.7, "crash": 0.7}

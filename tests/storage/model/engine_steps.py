@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.storage.model.scenario import Crash, Scenario, expect_same
 from tests.storage.model.threads import interleave
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine import (
     EngineClosed,
     Reader,
@@ -22,7 +23,6 @@ from trioetcd.storage.engine.leveldb_check import manifest_of
 from trioetcd.storage.engine.leveldb_format import BATCH_HEADER, read_payloads
 from trioetcd.storage.engine.leveldb_log import append_deletions
 from trioetcd.storage.engine.scans import rescan_in_slices
-from trioetcd.storage.filesystem import OsFileSystem
 
 KEYS_MAX = 25_000
 LOG_BLOCK_BYTES = 32 << 10

@@ -9,11 +9,11 @@ from unittest.mock import patch
 from tests.storage.model.engine_steps import EngineSteps, between, expect_private
 from tests.storage.model.scenario import expect_same
 from trioetcd.config.member import REQUEST_BYTES_MAX
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import transfer
 from trioetcd.storage.engine.folder import Receiver
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.engine.transfer import TransferDamage, TransferReader, write_engine, write_pairs
-from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.schema import REVISION_PREFIX
 
 

@@ -18,12 +18,12 @@ from unittest.mock import patch
 from tests.storage.model.disk import Disk
 from tests.storage.model.file_calls import file_calls
 from trioetcd.log import null_logger
-from trioetcd.storage import write_back
+from trioetcd.storage.disk import write_back
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine import Engine, leveldb, live_files, transfer
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.engine.leveldb_check import check_tables, manifest_of
 from trioetcd.storage.engine.transfer import TransferDamage
-from trioetcd.storage.filesystem import OsFileSystem
 
 
 class Crash(Exception):

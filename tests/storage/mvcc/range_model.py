@@ -9,7 +9,7 @@ from random import Random
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.large_responses import proto_slices
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import go_sort
 from trioetcd.storage.mvcc.records import decode_record

@@ -14,7 +14,7 @@ from trioetcd.api import json_codec, proto_codec
 from trioetcd.api import messages as m
 from trioetcd.api.large_responses import json_slices
 from trioetcd.api.schema import Encoding
-from trioetcd.slicing import SLICE_SIZE, SliceSize, Unfinished, complete, first_slice
+from trioetcd.scheduling.slicing import SLICE_SIZE, SliceSize, Unfinished, complete, first_slice
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.reader import read_range

@@ -9,7 +9,7 @@ import pytest
 
 from tests.storage.applying import do
 from trioetcd.api import messages as m
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.index import KeyIndex

@@ -10,7 +10,7 @@ from tests.harness.work import counting
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.slicing import SliceSize, run_to_completion
+from trioetcd.scheduling.slicing import SliceSize, run_to_completion
 from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import HashKv, hash_in_slices

@@ -15,7 +15,7 @@ from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.large_responses import proto_slices
 from trioetcd.api.schema import Encoding
-from trioetcd.slicing import SLICE_SIZE, Allowance, SliceSize, Unfinished, complete, run_to_completion
+from trioetcd.scheduling.slicing import SLICE_SIZE, Allowance, SliceSize, Unfinished, complete, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.cache import RecordCache

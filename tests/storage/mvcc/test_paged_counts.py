@@ -11,7 +11,7 @@ import pytest
 
 from tests.storage.applying import do
 from trioetcd.api import messages as m
-from trioetcd.slicing import SliceSize, Unfinished, first_slice
+from trioetcd.scheduling.slicing import SliceSize, Unfinished, first_slice
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import journal

@@ -14,7 +14,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.large_responses import json_slices
 from trioetcd.api.schema import Encoding
-from trioetcd.slicing import SliceSize, Unfinished, complete, first_slice, run_to_completion
+from trioetcd.scheduling.slicing import SliceSize, Unfinished, complete, first_slice, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc import go_sort, journal, reader, sort_runs

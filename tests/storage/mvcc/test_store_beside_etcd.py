@@ -21,7 +21,7 @@ from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import decode, encode
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.checks import check_delete_range, check_put, check_range, check_txn

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.containers import SortedKeys, untracked
 from trioetcd.storage.mvcc.index import KeyIndex
 

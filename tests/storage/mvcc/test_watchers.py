@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from tests.storage.mvcc.watching import World, delete, drain, put, responses_in, watch
 from trioetcd.api import messages as m
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream, split_delivery
 from trioetcd.testing.watch_checks import WatchRecord, check_watch
 

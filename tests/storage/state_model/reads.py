@@ -12,7 +12,7 @@ from tests.simulation.model import Model, summarize
 from tests.storage.applying import finish
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.slicing import Unfinished
+from trioetcd.scheduling.slicing import Unfinished
 from trioetcd.storage.mvcc.etcd_records import etcd_records
 from trioetcd.storage.mvcc.hash import RevisionUnwritten, hash_in_slices
 from trioetcd.storage.mvcc.reader import read_range

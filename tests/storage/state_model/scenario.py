@@ -17,7 +17,7 @@ from tests.storage.state_model.log import Log
 from tests.storage.state_model.reads import Job, Reads
 from tests.storage.state_model.watches import WatchClient
 from trioetcd.api import messages as m
-from trioetcd.slicing import SliceSize, Unfinished, run_to_completion
+from trioetcd.scheduling.slicing import SliceSize, Unfinished, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.engine.protocol import Batch, View
 from trioetcd.storage.internal_ops import AlarmEnded

@@ -11,10 +11,10 @@ from typing import Any, Final, TypeVar
 
 import pybase64
 
-from trioetcd import json_text
 from trioetcd.api.compiled import Compiled, unset
 from trioetcd.api.json_codec.errors import too_deep
 from trioetcd.api.schema import INTEGER_RANGES, NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
+from trioetcd.util import json_text
 
 T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")

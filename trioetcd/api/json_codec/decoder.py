@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from trioetcd.api.json_codec.compiled import decode_single
 from trioetcd.api.json_codec.scanner import LONG_BYTES
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
 
 T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")

@@ -21,8 +21,8 @@ from trioetcd.api.json_codec.scanner import LONG_BYTES, PLAIN_TEXT, SPACE, Scann
 from trioetcd.api.proto_codec.encoder import encoded_size
 from trioetcd.api.proto_codec.wire import is_packed
 from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
-from trioetcd.slicing import Slices
-from trioetcd.varint import varint_size
+from trioetcd.scheduling.slicing import Slices
+from trioetcd.util.varint import varint_size
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ from typing import Final, Generic, TypeVar
 
 from trioetcd.api.json_codec import decoder as json_decode
 from trioetcd.api.json_codec.scanner import LONG_BYTES, SPACE, JsonError, Scanner
-from trioetcd.slicing import run_to_completion
-from trioetcd.stored_errors import detached
+from trioetcd.scheduling.slicing import run_to_completion
+from trioetcd.util.stored_errors import detached
 
 T = TypeVar("T")
 

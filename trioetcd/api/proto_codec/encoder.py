@@ -21,7 +21,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.compiled import Compiled
 from trioetcd.api.proto_codec.wire import DELIMITED, by_number, is_packed, tag_of
 from trioetcd.api.schema import INTEGER_RANGES, FieldSpec, WireType, check_integers, fields_of
-from trioetcd.varint import BYTES, RECURRING, varint, varint_size
+from trioetcd.util.varint import BYTES, RECURRING, varint, varint_size
 
 _CACHED_MAX: Final = 16_384
 

@@ -8,8 +8,8 @@ from typing import Final, TypeVar
 from trioetcd.api.proto_codec.decoder import DECODERS, malformed
 from trioetcd.api.proto_codec.wire import is_packed, skip_field, skip_group, tag_of
 from trioetcd.api.schema import FieldSpec, fields_of
-from trioetcd.slicing import Slices
-from trioetcd.varint import VarintOverflow, read_varint, varint
+from trioetcd.scheduling.slicing import Slices
+from trioetcd.util.varint import VarintOverflow, read_varint, varint
 
 T = TypeVar("T")
 

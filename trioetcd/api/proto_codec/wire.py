@@ -9,7 +9,7 @@ from collections.abc import Generator
 from typing import Final
 
 from trioetcd.api.schema import FieldSpec, WireType, fields_of
-from trioetcd.varint import read_varint
+from trioetcd.util.varint import read_varint
 
 DELIMITED: Final = (WireType.BYTES, WireType.STRING, WireType.MESSAGE)
 _GROUP_NESTING_MAX: Final = 100

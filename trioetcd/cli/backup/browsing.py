@@ -10,18 +10,18 @@ from typing import Any
 
 import click
 
-from trioetcd.backup.archive import BackupError, WrongKey, format_time, generation_name
-from trioetcd.backup.changelog import Entry, Query, read_log
-from trioetcd.backup.continuity import breaks
-from trioetcd.backup.generation import Archive, Generation
-from trioetcd.backup.selection import describe_kept
-from trioetcd.backup.survey import Survey
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.leading import LeadingOption
 from trioetcd.cli.replication.runtime import real_runtime
-from trioetcd.go_values import duration_seconds
+from trioetcd.tools.backup.archive import BackupError, WrongKey, format_time, generation_name
+from trioetcd.tools.backup.changelog import Entry, Query, read_log
+from trioetcd.tools.backup.continuity import breaks
+from trioetcd.tools.backup.generation import Archive, Generation
+from trioetcd.tools.backup.selection import describe_kept
+from trioetcd.tools.backup.survey import Survey
+from trioetcd.util.go_values import duration_seconds
 
 _write_out_option = click.option(
     "-w",

@@ -7,9 +7,6 @@ from typing import Any, Final
 
 import click
 
-from trioetcd.backup.job import Backup
-from trioetcd.backup.recording import Schedule
-from trioetcd.backup.stores import Cipher
 from trioetcd.cli.backup.browsing import list_generations, log
 from trioetcd.cli.backup.prefix import restore_prefix
 from trioetcd.cli.backup.reading import location_argument
@@ -22,6 +19,9 @@ from trioetcd.cli.replication.runtime import PositiveDuration, explained_failure
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.config import Url
 from trioetcd.metrics.families import Row
+from trioetcd.tools.backup.job import Backup
+from trioetcd.tools.backup.recording import Schedule
+from trioetcd.tools.backup.stores import Cipher
 
 METRICS: Final = (
     Row(

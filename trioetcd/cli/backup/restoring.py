@@ -11,14 +11,6 @@ from typing import Final
 
 import click
 
-from trioetcd import presence
-from trioetcd.backup import restore as rebuilding
-from trioetcd.backup.archive import BackupError, format_time
-from trioetcd.backup.continuity import overlapping
-from trioetcd.backup.generation import Archive, Generation, Place
-from trioetcd.backup.selection import Point, Target, latest, with_chosen
-from trioetcd.backup.survey import Survey
-from trioetcd.backup.verification import Verification
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.backup.stopping import scratch_directory
 from trioetcd.cli.ctl.arguments import command
@@ -26,6 +18,14 @@ from trioetcd.cli.file_argument import FileArgument
 from trioetcd.cli.output_file import is_stdout, output_file, require_new
 from trioetcd.cli.replication.runtime import PositiveDuration, real_runtime
 from trioetcd.storage.engine import Engine
+from trioetcd.tools.backup import restore as rebuilding
+from trioetcd.tools.backup.archive import BackupError, format_time
+from trioetcd.tools.backup.continuity import overlapping
+from trioetcd.tools.backup.generation import Archive, Generation, Place
+from trioetcd.tools.backup.selection import Point, Target, latest, with_chosen
+from trioetcd.tools.backup.survey import Survey
+from trioetcd.tools.backup.verification import Verification
+from trioetcd.util import file_checks
 
 _CLOCK_SKEW_SECONDS: Final = 60.0
 _PROGRESS_RECORDS: Final = 1000
@@ -74,7 +74,7 @@ def restore(
     target = target_of(revision, time_ms)
     require_new(file)
     is_piped = is_stdout(file)
-    scratch = None if is_piped or presence.exists(file) else file.parent  # a pipe has no usable directory
+    scratch = None if is_piped or file_checks.exists(file) else file.parent  # a pipe has no usable directory
     with output_file(file) as output:  # once for all attempts, because a pipe's reader stops when it is closed
 
         def write(point: Point) -> tuple[Point, int]:

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import trio
 
-from trioetcd import presence
 from trioetcd.client.blocks import background
+from trioetcd.util import file_checks
 
 GRACE_SECONDS: Final = 5.0
 _SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT")]
@@ -66,5 +66,5 @@ def scratch_directory(parent: Path | None) -> Iterator[Path]:
         finally:
             shutil.rmtree(path)
     finally:
-        if presence.exists(path):
+        if file_checks.exists(path):
             shutil.rmtree(path)

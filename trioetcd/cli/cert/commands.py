@@ -13,7 +13,6 @@ import click
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from trioetcd import presence
 from trioetcd.cli.cert.directory import DEFAULT_PATH, CertificateDirectory, check_replaceable, load, replace
 from trioetcd.cli.cert.issuing import (
     MEMBER_NAME,
@@ -30,6 +29,7 @@ from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.output_file import output_file
 from trioetcd.net.tls.names import parse_address
+from trioetcd.util import file_checks
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -164,7 +164,7 @@ def export_for_browser(name: str, directory: CertificateDirectory) -> None:
 @explained()
 def list_certificates(directory: CertificateDirectory) -> None:
     """List the certificates and when they expire."""
-    files = [*filter(presence.exists, [directory.ca_file]), *directory.certificate_files()]
+    files = [*filter(file_checks.exists, [directory.ca_file]), *directory.certificate_files()]
     if not files:
         raise click.ClickException(f"{directory.path} contains no certificates; expected files named *.pem")
     now = _now()
@@ -207,7 +207,9 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
         chain = load(file)[1:] if is_signed_by(old, [authority.certificate]) else []  # a new CA does not need it
         replace(file, [new, *chain])
         _report(directory, "Renewed", file, new, period)
-        if presence.status_of(bundle := file.with_suffix(".p12"), follow_symlinks=False):  # its target may be private
+        if file_checks.status_of(
+            bundle := file.with_suffix(".p12"), follow_symlinks=False
+        ):  # its target may be private
             click.echo(escape_line(f"{bundle} still holds the old certificate; {_how_to_bundle(directory, bundle)}."))
 
 
@@ -238,7 +240,7 @@ def retire_ca(directory: CertificateDirectory) -> None:
     for retired in directory.retire_authorities():
         click.echo(escape_line(f"Removed {_common_name(retired.subject)} from {directory.ca_file}."))
     click.echo(escape_line(f"Install {directory.ca_file} on every member and client."))
-    for bundle in presence.matching(directory.path, "*.p12"):  # it is encrypted with a password that is not stored
+    for bundle in file_checks.matching(directory.path, "*.p12"):  # it is encrypted with a password that is not stored
         click.echo(
             escape_line(f"If {bundle} predates the renewal, it is invalid; {_how_to_bundle(directory, bundle)}.")
         )
@@ -267,7 +269,9 @@ def _file_name(directory: CertificateDirectory, name: str) -> str:
 
 def _existing_name(directory: CertificateDirectory, name: str) -> str:
     """Accept a certificate's name, which may itself end in `.pem`, or the name of its file."""
-    return _file_name(directory, name if presence.exists(directory.path / f"{name}.pem") else name.removesuffix(".pem"))
+    return _file_name(
+        directory, name if file_checks.exists(directory.path / f"{name}.pem") else name.removesuffix(".pem")
+    )
 
 
 def _general_name(host: str) -> x509.GeneralName:

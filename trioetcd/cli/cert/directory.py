@@ -23,12 +23,12 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
-from trioetcd import presence
 from trioetcd.cli.cert.issuing import Authority, SigningKey, is_authority, is_member, is_signed_by
 from trioetcd.cli.output_file import output_file
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_certificates, read_key
-from trioetcd.storage.durability import make_durable
+from trioetcd.storage.disk.durability import make_durable
+from trioetcd.util import file_checks
 
 DEFAULT_PATH: Final = Path("certs")
 _MOVE_AWAY: Final = "move it away first"
@@ -55,7 +55,7 @@ class CertificateDirectory:
 
     def authority(self, now: datetime | None = None) -> Authority:
         """Return the CA that signs. If `now` is given, it must be valid at that time."""
-        if missing := [file for file in (self.ca_file, self.ca_key_file) if not presence.exists(file)]:
+        if missing := [file for file in (self.ca_file, self.ca_key_file) if not file_checks.exists(file)]:
             other = "copy that file from it" if len(missing) == 1 else f"create a CA with {self.command('ca')}"
             raise ClickException(f"{missing[0]} does not exist; pass the CA's directory as --dir, or {other}")
         key = _load_key(self.ca_key_file)
@@ -65,7 +65,7 @@ class CertificateDirectory:
         certificate = max(matching, key=lambda one: one.not_valid_after_utc)
         if now is not None and (end := certificate.not_valid_after_utc) <= now:
             # An unfinished replacement blocks `rotate-ca`, and an expired CA cannot finish it.
-            first = f"move {self.previous_key_file} away, then " if presence.exists(self.previous_key_file) else ""
+            first = f"move {self.previous_key_file} away, then " if file_checks.exists(self.previous_key_file) else ""
             raise ClickException(
                 f"the CA expired on {end:%Y-%m-%d}; {first}replace it with {self.command('rotate-ca')}"
             )
@@ -76,7 +76,7 @@ class CertificateDirectory:
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         key_file, file = self.path / f"{name}.key", self.path / f"{name}.pem"
         remedy = _MOVE_AWAY
-        if presence.exists(file) and (name != "ca" or presence.exists(key_file)):
+        if file_checks.exists(file) and (name != "ca" or file_checks.exists(key_file)):
             command = self.command("rotate-ca" if name == "ca" else f"renew {name}")
             remedy = f"use {command}, or move its certificate and key away first"
         _create({key_file: _key_bytes(key), file: _pem([certificate])}, remedy=remedy)
@@ -85,7 +85,7 @@ class CertificateDirectory:
     def client(self, name: str, now: datetime) -> tuple[list[x509.Certificate], SigningKey]:
         """Return the chain and the key of a client's certificate, which must be valid at `now`."""
         file, key_file = self.path / f"{name}.pem", self.path / f"{name}.key"
-        if not presence.exists(file):
+        if not file_checks.exists(file):
             raise ClickException(f"{file} does not exist; create it with {self.command(f'client {name}')}")
         chain, key = load(file), _load_key(key_file)
         if is_authority(chain[0]) or is_member(chain[0]):
@@ -98,7 +98,7 @@ class CertificateDirectory:
 
     def add_authority(self, new: Authority) -> None:
         """Trust and sign with a new CA. After a crash at any step, `ca.key` still belongs to a CA in `ca.pem`."""
-        if presence.exists(self.previous_key_file):
+        if file_checks.exists(self.previous_key_file):
             raise ClickException(
                 f"the CA is already being replaced, because {self.previous_key_file} exists; "
                 f"finish with {self.command('renew')} and {self.command('retire-ca')}"
@@ -114,7 +114,7 @@ class CertificateDirectory:
         """Remove every CA except the one that signs, and return them."""
         current = self.authority().certificate
         retired = [one for one in load(self.ca_file) if one != current]
-        if not retired and not presence.exists(self.previous_key_file):
+        if not retired and not file_checks.exists(self.previous_key_file):
             raise ClickException(
                 f"{self.ca_file} contains only the current CA; {self.command('rotate-ca')} adds another"
             )

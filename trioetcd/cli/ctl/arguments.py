@@ -17,7 +17,7 @@ import click
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.foreign_flags import write_out_remedy
 from trioetcd.cli.tokens import is_boolean, scan
-from trioetcd.go_values import BOOLEANS
+from trioetcd.util.go_values import BOOLEANS
 
 
 class Unreadable(click.UsageError):

@@ -31,7 +31,7 @@ from trioetcd.cli.process.streams import complete_output
 from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
 from trioetcd.client.errors import FailedPrecondition
-from trioetcd.error_groups import first_error
+from trioetcd.util.error_groups import first_error
 
 T = TypeVar("T")
 

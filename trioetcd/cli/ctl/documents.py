@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 import yaml
 
-from trioetcd import garbage
 from trioetcd.api.go_compat import base64 as go_base64
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -24,6 +23,7 @@ from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.text_files import decode_text
 from trioetcd.config.yaml_nodes import MERGE, NULL, compose_text, is_implicit_null, merge_sources
+from trioetcd.util import gc_tuning as garbage
 
 FILE_BYTES_MAX: Final = 8 * 2**20
 DEPTH_MAX: Final = 64

@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from trioetcd.cli.ctl.settings import Duration
-from trioetcd.go_values import duration_seconds
+from trioetcd.util.go_values import duration_seconds
 
 _NUMBER: Final = re.compile(r"[0-9]+(\.[0-9]+)?")
 

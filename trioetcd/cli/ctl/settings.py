@@ -22,7 +22,7 @@ from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.stdin import read_line
 from trioetcd.cli.foreign_flags import write_out_remedy
 from trioetcd.cli.leading import LeadingOption, defer_unknown, take_leading
-from trioetcd.go_values import duration_seconds
+from trioetcd.util.go_values import duration_seconds
 
 if TYPE_CHECKING:
     from trioetcd.client import Tls

@@ -19,8 +19,6 @@ from typing import Final, TypeVar
 import click
 import trio
 
-from trioetcd.backup.stores import Cipher, Store
-from trioetcd.backup.stores.directory import Directory
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, timeout_reason, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
@@ -32,6 +30,8 @@ from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.transport.failures import Meaning, persist, with_meaning
+from trioetcd.tools.backup.stores import Cipher, Store
+from trioetcd.tools.backup.stores.directory import Directory
 
 T = TypeVar("T")
 

@@ -27,8 +27,8 @@ from trioetcd.cli.ctl.pages import UNREADABLE
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.ctl.top_clients import ClientTables
 from trioetcd.client import EtcdError
-from trioetcd.fairness.ranking import busiest
 from trioetcd.join.membership import ChangeRefused, list_members
+from trioetcd.scheduling.fairness.ranking import busiest
 
 _Row = dict[str, Any]
 """One member's values, as `-w json` prints them. Values that the member did not report are omitted."""

@@ -20,9 +20,9 @@ from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.config import ConfigError, InitialMember, MemberConfig, StartRefused, parse_initial_cluster
 from trioetcd.config.advice import advise
 from trioetcd.config.discovery import KeyDiscovery
-from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.storage.members import compute_member_id
+from trioetcd.util.delays import DoublingDelay
 
 _PREFIX: Final = "/_etcd/registry"
 RETRY_SECONDS_MAX: Final = 30.0

@@ -10,6 +10,7 @@ import click
 
 from trioetcd.config import ConfigError, StartRefused
 from trioetcd.config.advice import message_of
+from trioetcd.storage.disk.filesystem import DirectoryInUse, DiskFailure
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
@@ -17,7 +18,6 @@ from trioetcd.storage.etcd_files.raft_log import RaftLogDamage
 from trioetcd.storage.etcd_files.replay import EntryDamage
 from trioetcd.storage.etcd_files.source import SourceRefused
 from trioetcd.storage.etcd_files.state import StateDamage
-from trioetcd.storage.filesystem import DirectoryInUse, DiskFailure
 from trioetcd.storage.legacy_snapshots import BackupDamage
 from trioetcd.storage.members import MalformedContext
 from trioetcd.storage.requests import MalformedProposal

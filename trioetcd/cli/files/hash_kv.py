@@ -10,7 +10,6 @@ from typing import Final
 
 import click
 
-from trioetcd import presence
 from trioetcd.api.errors import ApiError
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.output import Row, show
@@ -18,14 +17,15 @@ from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
 from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
-from trioetcd.slicing import run_to_completion
+from trioetcd.scheduling.slicing import run_to_completion
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.legacy_snapshots import is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import CompactionHashes
+from trioetcd.util import file_checks
 
 _SERVER: Final = "etcdserver: "
 
@@ -50,11 +50,11 @@ def hash_files(source: Path, *, revision: int, write_out: str, wait_seconds: flo
 @contextmanager
 def _opened(source: Path) -> Iterator[StateMachine]:
     """Open the state of a snapshot, or of a stopped trioetcd or etcd member."""
-    if presence.is_directory(source) and owner_of(OsFileSystem(), source) == OWN_NAME:
+    if file_checks.is_directory(source) and owner_of(OsFileSystem(), source) == OWN_NAME:
         member = stopped_member(source)
         with member.held(), member.open_state() as machine:
             yield machine
-    elif presence.is_file(source) and is_former(source):
+    elif file_checks.is_file(source) and is_former(source):
         stream_bytes = summarize(source, check_hash=False).stream_bytes
         yield StateMachine.open(engine=ReadOnlyEngine(partial(read_pairs, source, stream_bytes)))
     else:

@@ -21,13 +21,13 @@ from trioetcd.cli.process.interrupts import run_interruptibly
 from trioetcd.config import LogConfig
 from trioetcd.config.layout import Layout
 from trioetcd.config.version import API_VERSION
-from trioetcd.error_groups import sole_error
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.space.offline import defragment_stopped
 from trioetcd.node.startup.inspection import StoppedMember
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
-from trioetcd.storage.filesystem import OsFileSystem
 from trioetcd.storage.machine import StateMachine
+from trioetcd.util.error_groups import sole_error
 
 _MINOR: Final = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})", re.ASCII)
 _LOWEST: Final = (3, 5)

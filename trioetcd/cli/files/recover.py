@@ -10,7 +10,6 @@ from pathlib import Path
 
 import click
 
-from trioetcd import presence
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
@@ -18,6 +17,7 @@ from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config.layout import Layout
 from trioetcd.node.startup.inspection import Survivor, most_up_to_date, require_one_history
 from trioetcd.storage.members import Member
+from trioetcd.util import file_checks
 
 _PAIRING = "pass --wal-dir once for each data directory, in the same order"
 
@@ -49,7 +49,7 @@ def recover(directories: Sequence[Path], wal_dirs: Sequence[Path]) -> None:
 def _candidate(layout: Layout, stack: ExitStack) -> Survivor:
     member = stopped_member(*layout)
     stack.enter_context(member.held())
-    if layout.wal_dir is not None and not presence.is_directory(layout.wal_dir):
+    if layout.wal_dir is not None and not file_checks.is_directory(layout.wal_dir):
         raise click.ClickException(f"--wal-dir {layout.wal_dir}: no such directory")
     # Another member's WAL usually looks damaged, because it does not continue this member's snapshot.
     doubt = f"Check that {layout.wal_dir} is the WAL of {layout.data_dir}. " if layout.wal_dir else ""
@@ -142,7 +142,7 @@ def _how_to_force(cause: str, best: Survivor, newest: Survivor) -> Iterator[str]
     yield "Restart the other members if you can. Otherwise back up this one and start it as a single-member cluster:"
     for command in _backup_commands(best.layout):
         yield f"  {shlex.join(command)}"
-    if presence.exists(note := best.layout.force_note):
+    if file_checks.exists(note := best.layout.force_note):
         yield f"  rm {shlex.quote(str(note))}   # it was forced before, and this file disables the flag"
     serve = ["trioetcd", "serve", "--data-dir", str(best.data_dir), "--force-new-cluster", *best.layout.wal_flag]
     yield f"  {shlex.join(serve)} ...   # and its other flags"
@@ -153,14 +153,14 @@ def _how_to_force(cause: str, best: Survivor, newest: Survivor) -> Iterator[str]
 def _backup_commands(layout: Layout) -> Iterator[list[str]]:
     """Copy the data and the WAL into one directory. Its name is unused, or `cp` would nest it in an earlier copy."""
     data_dir = layout.data_dir
-    if data_dir.name in ("", "..") or presence.is_symlink(data_dir):
-        data_dir = presence.real_path(data_dir)
+    if data_dir.name in ("", "..") or file_checks.is_symlink(data_dir):
+        data_dir = file_checks.real_path(data_dir)
     copies = (Path(f"{data_dir}.copy{number if number > 1 else ''}") for number in count(1))
-    inside, copy = Layout(data_dir), Layout(next(one for one in copies if not presence.exists(one)))
-    has_links = any(map(presence.is_symlink, (inside.member, inside.database, inside.snapshots, inside.wal)))
+    inside, copy = Layout(data_dir), Layout(next(one for one in copies if not file_checks.exists(one)))
+    has_links = any(map(file_checks.is_symlink, (inside.member, inside.database, inside.snapshots, inside.wal)))
     options = "-aL" if has_links else "-a"  # a copied link would still lead to the files that the force changes
     yield ["cp", options, str(data_dir), str(copy.data_dir)]
-    if layout.wal_dir is not None and presence.real_path(layout.wal_dir) != presence.real_path(inside.wal):
-        if presence.exists(inside.wal):  # left from before the member got its --wal-dir
+    if layout.wal_dir is not None and file_checks.real_path(layout.wal_dir) != file_checks.real_path(inside.wal):
+        if file_checks.exists(inside.wal):  # left from before the member got its --wal-dir
             yield ["mv", str(copy.wal), f"{copy.wal}.unused"]
         yield ["cp", "-aL", str(layout.wal), str(copy.wal)]

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import click
 
-from trioetcd import presence
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained, in_use
 from trioetcd.cli.process.cleanup import exit_on_signals
@@ -20,10 +19,11 @@ from trioetcd.log import make_logger, open_sink
 from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
+from trioetcd.storage.disk.filesystem import DirectoryInUse, ReadOnlyFileSystem
 from trioetcd.storage.engine.closed_copy import CopyFailed
-from trioetcd.storage.filesystem import DirectoryInUse, ReadOnlyFileSystem
 from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.wal import WalDamage
+from trioetcd.util import file_checks
 
 
 def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> StoppedMember:
@@ -42,7 +42,7 @@ def suggesting_salvage(member: StoppedMember, *, if_missing: str = "", if_damage
         yield
     except WalDamage as damage:
         problem = f"{damage}\n{if_damaged}"
-        if damage.file == (wal := Layout(member.data_dir).wal) and not presence.exists(wal):
+        if damage.file == (wal := Layout(member.data_dir).wal) and not file_checks.exists(wal):
             remedy = if_missing or (
                 "link that directory and repeat this command:\n"
                 f"  ln -s WAL-DIR {shlex.quote(str(wal))}   # WAL-DIR must be an absolute path\n"
@@ -71,7 +71,7 @@ def check(directory: Path, wal_dir: Path | None) -> None:
     faults = []
     try:
         with member.held():
-            if wal_dir is None and not presence.exists(wal := Layout(directory).wal):
+            if wal_dir is None and not file_checks.exists(wal := Layout(directory).wal):
                 click.echo(
                     f"Warning: {wal} does not exist. If this member runs with --wal-dir, repeat this command with that "
                     "flag before you act on the result.",

@@ -11,8 +11,8 @@ import click
 import trio
 
 from trioetcd.cli.files.errors import in_use
+from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.storage.etcd_files.source import SourceInUse
-from trioetcd.storage.filesystem import DirectoryInUse
 
 T = TypeVar("T")
 

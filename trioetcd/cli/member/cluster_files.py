@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
-from trioetcd.storage.durability import make_durable
+from trioetcd.storage.disk.durability import make_durable
+from trioetcd.util import file_checks
 
 _MEMBERS: Final = "m[1-9].yaml"
 _STAGED: Final = ".trioetcd-staged"
@@ -19,7 +19,7 @@ _STAGED: Final = ".trioetcd-staged"
 
 def member_files(folder: Path) -> list[Path]:
     """Return the members' files, after finishing or discarding an interrupted creation."""
-    found, left = presence.matching(folder, _MEMBERS), presence.matching(folder, _MEMBERS + _STAGED)
+    found, left = file_checks.matching(folder, _MEMBERS), file_checks.matching(folder, _MEMBERS + _STAGED)
     # A file in both forms shows that another cluster was put here since. The order removes that evidence last.
     is_committed = bool(found) and not any(staged.with_suffix("") in found for staged in left)
     for staged in reversed(left):
@@ -27,7 +27,7 @@ def member_files(folder: Path) -> list[Path]:
             staged.replace(staged.with_suffix(""))
         else:
             staged.unlink()
-    return presence.matching(folder, _MEMBERS)
+    return file_checks.matching(folder, _MEMBERS)
 
 
 def write_together(folder: Path, contents: Mapping[str, bytes]) -> None:

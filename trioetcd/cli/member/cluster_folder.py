@@ -21,7 +21,6 @@ from typing import Final, TypeVar
 
 import click
 
-from trioetcd import presence
 from trioetcd.cli.member.cluster_files import write_together
 from trioetcd.cli.output_file import output_file
 from trioetcd.config import ConfigError
@@ -31,7 +30,8 @@ from trioetcd.config.layout import Layout
 from trioetcd.config.sources import Settings, gather, look_up
 from trioetcd.config.values import expanded
 from trioetcd.config.yaml_nodes import replace_scalars
-from trioetcd.storage.durability import make_durable
+from trioetcd.storage.disk.durability import make_durable
+from trioetcd.util import file_checks
 
 T = TypeVar("T")
 
@@ -173,7 +173,7 @@ def _refuse_shared(file: Path, own: Layout, other_file: Path) -> None:
     # A relative path depends on where the other cluster starts, and its next run corrects a path into this folder.
     if other.data_dir.is_absolute() and not any(_is_same(one, file.parent) for one in other.data_dir.parents):
         pairs = [(own.member, other.member), (own.database, other.database), (own.wal, other.wal)]
-        names = _within_reach(presence.names_in, own.wal) or []
+        names = _within_reach(file_checks.names_in, own.wal) or []
         pairs += [(own.wal / name, other.wal / name) for name in names]  # `cp -al` links the files
         shared += [ours for ours, theirs in pairs if _is_same(ours, theirs)]
     if shared:
@@ -207,11 +207,11 @@ def _is_same(one: Path, other: Path) -> bool:
 
 
 def _exists(path: Path) -> bool:
-    return _within_reach(presence.exists, path) or False
+    return _within_reach(file_checks.exists, path) or False
 
 
 def _real(path: Path) -> Path:
-    return _within_reach(presence.real_path, path) or _real(path.parent) / path.name
+    return _within_reach(file_checks.real_path, path) or _real(path.parent) / path.name
 
 
 def _within_reach(query: Callable[[Path], T], path: Path) -> T | None:

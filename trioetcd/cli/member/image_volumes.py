@@ -13,11 +13,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
 from trioetcd.cli.mounts import explain_unreadable, is_on_volume, mount_points, volume_warnings
 from trioetcd.config.image import PACKAGED_DEFAULTS, is_in_image, packaged_defaults
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.config.sources import Setting, Settings
+from trioetcd.util import file_checks
 
 _SET_DIRECTORY: Final = "set the data directory (ETCD_DATA_DIR or data-dir)"
 _SEE_MANUAL: Final = 'see "Replacing another image" in docs/CONTAINERS.md'
@@ -39,7 +39,7 @@ def with_mounted_volume(
     *,
     data_dir_suffix: str = "trioetcd",
     read: Callable[[Path], bytes] = Path.read_bytes,
-    exists: Callable[[Path], bool] = presence.exists,
+    exists: Callable[[Path], bool] = file_checks.exists,
     is_writable: Callable[[Path], bool] = lambda path: os.access(path, os.W_OK),
 ) -> Settings:
     """Return the settings with the volume's directory, or with a warning or a problem if that cannot be the choice.
@@ -92,14 +92,18 @@ def _gives_way(
 def _has_another_log(layout: Layout, exists: Callable[[Path], bool]) -> bool:
     """The log in `wal-dir` is then another store's. If both have the same IDs, a start would mix them unnoticed."""
     inner = Layout(layout.data_dir).wal
-    return layout.wal != inner and exists(inner) and presence.real_path(inner) != presence.real_path(layout.wal)
+    return layout.wal != inner and exists(inner) and file_checks.real_path(inner) != file_checks.real_path(layout.wal)
 
 
 def _unused_data(chosen: Path, layouts: Iterable[Layout], exists: Callable[[Path], bool]) -> Iterator[str]:
     for layout in layouts:
         other = layout.data_dir
         with suppress(OSError):  # the member could not serve that directory either
-            if other != chosen and _has_data(other, exists) and presence.real_path(other) != presence.real_path(chosen):
+            if (
+                other != chosen
+                and _has_data(other, exists)
+                and file_checks.real_path(other) != file_checks.real_path(chosen)
+            ):
                 also = ", and remove wal-dir" if _has_another_log(layout, exists) else ""
                 yield (
                     f"{other} has a member's data, but its keys are not served, because {chosen} takes precedence; "

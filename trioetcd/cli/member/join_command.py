@@ -6,9 +6,9 @@ from typing import Any, Final
 
 import click
 
-from trioetcd import garbage
 from trioetcd.cli.ctl.settings import OPTIONS
 from trioetcd.cli.options import ServeCommand, given_flags
+from trioetcd.util import gc_tuning as garbage
 
 _CONNECTION: Final = {"--user", "--password", "--cacert", "--cert", "--key", "--insecure-skip-tls-verify"}
 _OPTIONS: Final = [option for option in OPTIONS if _CONNECTION.intersection(option.opts)]

@@ -32,8 +32,6 @@ from trioetcd.config.advice import advise, as_lines, message_of
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import Settings, look_up
 from trioetcd.config.version import SERVER_VERSION
-from trioetcd.error_groups import leaves
-from trioetcd.garbage import settle
 from trioetcd.log import Logger, make_logger, open_file, open_sink
 from trioetcd.log.files import LogFile
 from trioetcd.node.background.file_descriptors import (
@@ -42,9 +40,11 @@ from trioetcd.node.background.file_descriptors import (
     descriptor_limit,
     raise_descriptor_limit,
 )
-from trioetcd.parking import cancel_at
 from trioetcd.production.clock import PlainClock
 from trioetcd.production.first_start import has_log
+from trioetcd.scheduling.waiters import cancel_at
+from trioetcd.util.error_groups import leaves
+from trioetcd.util.gc_tuning import settle
 
 _START_ERRNOS: Final = frozenset(
     {
@@ -136,7 +136,7 @@ def _take_etcds_name() -> list[str]:
 def _convert_etcd_directory(config: MemberConfig, log: Logger) -> None:
     """Convert etcd's data before the event loop starts, so that a signal can interrupt a long conversion."""
     from trioetcd.node.startup.ownership import needs_conversion  # noqa: PLC0415 # invalid flags fail without it
-    from trioetcd.storage.filesystem import OsFileSystem, how_to_grant_access  # noqa: PLC0415 # as above
+    from trioetcd.storage.disk.filesystem import OsFileSystem, how_to_grant_access  # noqa: PLC0415 # as above
 
     try:
         is_needed = needs_conversion(OsFileSystem(), config.data_dir)

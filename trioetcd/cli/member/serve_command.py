@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from trioetcd import garbage
 from trioetcd.cli.main import print_version
 from trioetcd.cli.options import ServeCommand, given_flags
+from trioetcd.util import gc_tuning as garbage
 
 
 @click.command(cls=ServeCommand)

@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from trioetcd.garbage import FreeLists
+from trioetcd.util.gc_tuning import FreeLists
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8  # <malloc.h>
 _SETTINGS: Final = {_TRIM_THRESHOLD: 32 << 20, _MMAP_THRESHOLD: 16 << 20, _ARENA_MAX: 1}

@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.log.files import LogFile
-from trioetcd.storage.durability import make_durable
+from trioetcd.storage.disk.durability import make_durable
 
 TIDY_SECONDS: Final = 10.0
 

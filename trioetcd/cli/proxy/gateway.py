@@ -18,12 +18,12 @@ from trioetcd.cli.proxy.members import leads_to_listener, listed_endpoints, refu
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import NamedFile
-from trioetcd.host_names import to_dial
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.sockets import connect
 from trioetcd.node.background.file_descriptors import raise_descriptor_limit
 from trioetcd.production.tcp import TcpNetwork
-from trioetcd.proxy.gateway import Dial, Endpoint, Gateway
+from trioetcd.tools.proxy.gateway import Dial, Endpoint, Gateway
+from trioetcd.util.host_names import to_dial
 
 
 @dataclass(frozen=True, kw_only=True)

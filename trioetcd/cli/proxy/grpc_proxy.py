@@ -28,7 +28,6 @@ from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_url
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
-from trioetcd.garbage import settle_with_full_collections
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.tls.certificate import parse_certificate
 from trioetcd.net.tls.expiry import file_expiries
@@ -41,10 +40,11 @@ from trioetcd.node.background.file_descriptors import raise_descriptor_limit
 from trioetcd.production.certificates import CertificateGenerator
 from trioetcd.production.profiler import Profiler
 from trioetcd.production.tcp import TcpNetwork
-from trioetcd.proxy.grpc_proxy import ProxySettings, run_proxy
-from trioetcd.proxy.registry import ProxyAddress, Registry
-from trioetcd.proxy.upstream import Upstream
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
+from trioetcd.tools.proxy.grpc_proxy import ProxySettings, run_proxy
+from trioetcd.tools.proxy.registry import ProxyAddress, Registry
+from trioetcd.tools.proxy.upstream import Upstream
+from trioetcd.util.gc_tuning import settle_with_full_collections
 
 _ENABLE_TLS: Final = "add --cert-file and --key-file, or --auto-tls"
 _RETRY_SECONDS: Final = 5.0

@@ -15,11 +15,11 @@ from prometheus_client.registry import Collector
 from trioetcd.client.blocks import beside
 from trioetcd.config import ConfigError, Url, parse_urls
 from trioetcd.frontend.clients import METRICS_CONNECTIONS_MAX
-from trioetcd.frontend.health import HealthResult
+from trioetcd.frontend.http.health import HealthResult
+from trioetcd.frontend.http.pages import HealthHandler, Page
+from trioetcd.frontend.http.response_headers import JSON, Cors
+from trioetcd.frontend.http.routes import Route, Routes
 from trioetcd.frontend.listener import ClientListener
-from trioetcd.frontend.pages import HealthHandler, Page
-from trioetcd.frontend.response_headers import JSON, Cors
-from trioetcd.frontend.routes import Route, Routes
 from trioetcd.log import Logger
 from trioetcd.metrics import CONTENT_TYPE
 from trioetcd.metrics.families import Row

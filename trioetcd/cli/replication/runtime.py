@@ -12,7 +12,6 @@ from typing import Any
 import click
 import trio
 
-from trioetcd.backup.archive import BackupError
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.files.errors import explained
@@ -20,10 +19,11 @@ from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.client.blocks import background
 from trioetcd.config import LogConfig
 from trioetcd.log import make_logger, open_sink
-from trioetcd.standby.promotion import PromotionFailed
-from trioetcd.standby.session import NotStandby
-from trioetcd.standby.source import Runtime
 from trioetcd.storage.changes import Diverged
+from trioetcd.tools.backup.archive import BackupError
+from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.session import NotStandby
+from trioetcd.tools.standby.source import Runtime
 
 
 class PositiveDuration(Duration):

@@ -15,7 +15,6 @@ from typing import Any
 
 import click
 
-from trioetcd.backup.archive import format_time
 from trioetcd.cli.ctl.command import Invocation, connected, open_client, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -29,14 +28,15 @@ from trioetcd.cli.snapshot_argument import SnapshotFile
 from trioetcd.client import Client
 from trioetcd.client.transport.endpoints import parse_endpoints, split_endpoints
 from trioetcd.metrics.families import Row
-from trioetcd.standby import fence, resync
-from trioetcd.standby.forced_promotion import force_promotion
-from trioetcd.standby.promotion import Promotion
-from trioetcd.standby.replication import Follower
-from trioetcd.standby.session import StandbyClient, header_of, read_status
-from trioetcd.standby.snapshots import make_standby, read_members
 from trioetcd.storage.standby import BUMP_MAX
 from trioetcd.storage.standby.notes import state_of
+from trioetcd.tools.backup.archive import format_time
+from trioetcd.tools.standby import fence, resync
+from trioetcd.tools.standby.forced_promotion import force_promotion
+from trioetcd.tools.standby.promotion import Promotion
+from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.session import StandbyClient, header_of, read_status
+from trioetcd.tools.standby.snapshots import make_standby, read_members
 
 METRICS = (
     Row("trioetcd_replicator_active", "1 if this process is the one that updates the standby.", lambda f: f.is_active),

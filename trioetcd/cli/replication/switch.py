@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.client.blocks import background
 from trioetcd.log import Logger
-from trioetcd.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.promotion import PromotionFailed
 
 _GRACE_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.01

@@ -39,8 +39,8 @@ from trioetcd.client.errors import EtcdError, LeaseLost, LeaseNotFound
 from trioetcd.client.log import LOGGER
 from trioetcd.client.transport.channel import Caller, ClientClosed, LimitedWait
 from trioetcd.client.transport.failures import is_final, is_over_limit
-from trioetcd.delays import DoublingDelay
-from trioetcd.error_groups import sole_error
+from trioetcd.util.delays import DoublingDelay
+from trioetcd.util.error_groups import sole_error
 
 T = TypeVar("T")
 

@@ -14,8 +14,8 @@ import trio
 
 from trioetcd.client.transport.addresses import Addresses
 from trioetcd.client.transport.tls import Tls
-from trioetcd.host_names import to_dial, with_port, without_zone
 from trioetcd.net.sockets import LeanSocketStream, take_socket
+from trioetcd.util.host_names import to_dial, with_port, without_zone
 
 if TYPE_CHECKING:
     from trioetcd.client.transport.http_proxy import HttpProxy

@@ -21,7 +21,7 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 import trio
 
-from trioetcd.host_names import address_of, canonical, to_dial, with_port, without_zone
+from trioetcd.util.host_names import address_of, canonical, to_dial, with_port, without_zone
 
 _PORT: Final = 443
 _HEAD_BYTES_MAX: Final = 16_384

@@ -16,7 +16,7 @@ import trio
 from trioetcd.client.blocks import Tasks
 from trioetcd.client.transport import ServerSilent
 from trioetcd.client.transport.contact import Contact
-from trioetcd.stored_errors import detached
+from trioetcd.util.stored_errors import detached
 
 _SILENCE_SECONDS: Final = 5.0
 _SLOWEST_BYTES_PER_SECOND: Final = 4096

@@ -11,11 +11,11 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.fairness.flows import CALL_COST
 from trioetcd.frontend.grpc.call_tasks import CallTasks
 from trioetcd.frontend.grpc.output import Output
 from trioetcd.frontend.grpc.status import trailers_only
 from trioetcd.net.http2 import ServerConnection, Stream, StreamOwner
+from trioetcd.scheduling.fairness.flows import CALL_COST
 
 UNREAD_BYTES_MAX: Final = 256 << 20
 """The per-connection limit on output blocked by flow control. Above it, new requests and responses wait."""

@@ -8,10 +8,10 @@ from typing import Final
 
 import trio
 
-from trioetcd.fairness.flows import TASK_COST, Flow, current_flow
 from trioetcd.net.http2 import Stream, StreamOwner
 from trioetcd.net.sockets import pace
-from trioetcd.parking import Signal
+from trioetcd.scheduling.fairness.flows import TASK_COST, Flow, current_flow
+from trioetcd.scheduling.waiters import Signal
 
 
 class CallTasks:

@@ -6,13 +6,13 @@ from abc import abstractmethod
 from typing import Final
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.fairness.flows import CALL_COST
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed
 from trioetcd.frontend.grpc.session import GrpcSession, Method
 from trioetcd.frontend.grpc.status import internal
 from trioetcd.net.http2 import Stream, StreamOwner
 from trioetcd.net.http2.connection import STREAM_WINDOW
 from trioetcd.node.calls import CallContext
+from trioetcd.scheduling.fairness.flows import CALL_COST
 
 _PARTIAL_BYTES_MAX: Final = 256 << 20
 """Limit on the incomplete requests of one connection: a full stream window each for about 1,000 concurrent requests."""

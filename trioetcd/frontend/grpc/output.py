@@ -12,7 +12,7 @@ import trio
 
 from trioetcd.net.http2 import ServerConnection
 from trioetcd.net.sockets import InlineStream
-from trioetcd.parking import Signal
+from trioetcd.scheduling.waiters import Signal
 
 _FLUSH_BYTES_MAX: Final = 1 << 20
 _GONE: Final = (trio.BrokenResourceError, trio.ClosedResourceError)

@@ -22,7 +22,7 @@ from trioetcd.net.http11 import ClientConnection, ClientExchange, HttpError
 from trioetcd.net.http11.go_rules import has_token
 from trioetcd.net.sockets.pipe import open_pipe
 from trioetcd.node.calls import CallContext
-from trioetcd.parking import Signal
+from trioetcd.scheduling.waiters import Signal
 
 _METHOD: Final = re.compile(rb"[A-Za-z]{1,20}")
 _TARGET: Final = re.compile(rb"[!-~]+")

@@ -19,7 +19,6 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.fairness.flows import CALL_COST, STEP_COST
 from trioetcd.frontend.connection import Session
 from trioetcd.frontend.errors import deadline_exceeded
 from trioetcd.frontend.grpc.backpressure import Backpressure, Uploads
@@ -46,6 +45,7 @@ from trioetcd.net.http2 import (
 from trioetcd.net.sockets import InlineCalls, InlineReceiver, InlineStream, has_hung_up, pace, wait_paced
 from trioetcd.node.calls import ANYONE, CallContext
 from trioetcd.node.errors import is_fatal
+from trioetcd.scheduling.fairness.flows import CALL_COST, STEP_COST
 
 _RECEIVE_BYTES: Final = 65_536
 _PREFACE_SECONDS: Final = 120.0

@@ -17,7 +17,6 @@ from trioetcd.api.messages import RangeResponse
 from trioetcd.api.proto_codec import UNSLICED_BYTES_MAX, ProtoError, decode, decode_in_slices, encode
 from trioetcd.api.proto_codec.encoder import range_parts
 from trioetcd.api.services import Rpc
-from trioetcd.fairness.flows import Client, Flow
 from trioetcd.frontend.errors import deadline_exceeded, message_bytes_max
 from trioetcd.frontend.grpc.call_tasks import TaskCall
 from trioetcd.frontend.grpc.framing import frame_message, prefix
@@ -28,12 +27,13 @@ from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
 from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
-from trioetcd.hangups import serving_client
 from trioetcd.metrics import RpcCalls
 from trioetcd.net.http2 import ErrorCode, Stream, StreamOwner
 from trioetcd.node.calls import CallContext
-from trioetcd.slicing import Slices, Unfinished, first_slice
-from trioetcd.slicing.scheduling import next_slice, run_slices
+from trioetcd.scheduling.fairness.flows import Client, Flow
+from trioetcd.scheduling.hangups import serving_client
+from trioetcd.scheduling.slicing import Slices, Unfinished, first_slice
+from trioetcd.scheduling.slicing.runner import next_slice, run_slices
 from trioetcd.storage.engine import EngineClosed
 
 _SENT_BYTES_MAX: Final = (1 << 31) - 1

@@ -6,15 +6,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
-from trioetcd import json_text
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_unary_error
+from trioetcd.frontend.http.response_headers import JSON, TEXT, Cors
+from trioetcd.frontend.http.routes import Route
+from trioetcd.frontend.http.unary import ErrorHeaders
 from trioetcd.frontend.metadata import call_context
-from trioetcd.frontend.response_headers import JSON, TEXT, Cors
-from trioetcd.frontend.routes import Route
-from trioetcd.frontend.v3_http import ErrorHeaders
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection, prepare_head
 from trioetcd.node.calls import CallContext
+from trioetcd.util import json_text
 
 PATH: Final = "/ui/"
 _GET: Final = frozenset({"GET"})

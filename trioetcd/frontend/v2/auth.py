@@ -7,8 +7,8 @@ from typing import Final
 
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec.encoder import quote
-from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.response_headers import JSON
+from trioetcd.frontend.http.paths import decode_path
+from trioetcd.frontend.http.response_headers import JSON
 from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext

@@ -7,17 +7,17 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
-from trioetcd.fairness.flows import OWN, Client
-from trioetcd.frontend.handlers import Handler
+from trioetcd.frontend.http.handlers import Handler
 from trioetcd.frontend.v2.forms import Parameters
 from trioetcd.frontend.v2.responses import Responder
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
-from trioetcd.node.charges import WAIT_SECONDS_MAX, Refused
-from trioetcd.node.limiter import LOGIN
+from trioetcd.node.limits.charges import WAIT_SECONDS_MAX, Refused
+from trioetcd.node.limits.limiter import LOGIN
 from trioetcd.node.v2.auth import basic_credentials
 from trioetcd.node.v2.records import ROOT, User
 from trioetcd.node.v2.services import V2Services
+from trioetcd.scheduling.fairness.flows import OWN, Client
 from trioetcd.storage.v2.errors import V2Error
 
 _NAMES: Final = {method: f"v2 {method}" for method in ("GET", "HEAD", "PUT", "POST", "DELETE")}

@@ -7,9 +7,9 @@ from binascii import a2b_qp
 from typing import Final
 
 from trioetcd.api.go_compat.text import quote
-from trioetcd.go_values import BOOLEANS
 from trioetcd.net.http11 import Request
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
+from trioetcd.util.go_values import BOOLEANS
 
 FORM_TYPE: Final = b"application/x-www-form-urlencoded"
 

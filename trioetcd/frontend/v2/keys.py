@@ -5,20 +5,20 @@ from __future__ import annotations
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from trioetcd.fairness.flows import Client, current_flow
-from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.response_headers import JSON, UNBUFFERED
+from trioetcd.frontend.http.paths import decode_path
+from trioetcd.frontend.http.response_headers import JSON, UNBUFFERED
 from trioetcd.frontend.v2.encoding import EncodedEvents, NodeEncoder, encode_action, encode_event
 from trioetcd.frontend.v2.forms import Parameters, has_form
 from trioetcd.frontend.v2.responses import Responder, counted, read_body
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.net.sockets.pieces import Parts
 from trioetcd.node.calls import CallContext
-from trioetcd.node.charges import Refused, until_blocked
+from trioetcd.node.limits.charges import Refused, until_blocked
 from trioetcd.node.v2.auth import Caller
 from trioetcd.node.v2.keys import Waiting
 from trioetcd.node.v2.services import V2Services
-from trioetcd.slicing.scheduling import next_slice
+from trioetcd.scheduling.fairness.flows import Client, current_flow
+from trioetcd.scheduling.slicing.runner import next_slice
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import Event
 from trioetcd.storage.v2.request import KEYS_PATH, V2Request

@@ -13,8 +13,8 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.json_codec.encoder import quote
-from trioetcd.frontend.paths import decode_path
-from trioetcd.frontend.response_headers import TEXT
+from trioetcd.frontend.http.paths import decode_path
+from trioetcd.frontend.http.response_headers import TEXT
 from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import ANYONE, CallContext

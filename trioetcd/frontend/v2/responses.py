@@ -6,12 +6,12 @@ import json
 from functools import partial
 
 from trioetcd.api.json_codec.encoder import quote
-from trioetcd.fairness.flows import current_flow
-from trioetcd.frontend.response_headers import JSON, TEXT, Cors
+from trioetcd.frontend.http.response_headers import JSON, TEXT, Cors
 from trioetcd.frontend.v2.encoding import encode_error
 from trioetcd.net.http11 import BodyTooLarge, HeaderList, Request, ServerConnection, prepare_head
 from trioetcd.node.calls import CallContext
 from trioetcd.node.v2.auth import Caller
+from trioetcd.scheduling.fairness.flows import current_flow
 from trioetcd.storage.v2.errors import V2Error
 
 READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from http import HTTPStatus
 
-from trioetcd.frontend.handlers import Handler
-from trioetcd.frontend.response_headers import JSON, Cors
-from trioetcd.frontend.routes import Route
+from trioetcd.frontend.http.handlers import Handler
+from trioetcd.frontend.http.response_headers import JSON, Cors
+from trioetcd.frontend.http.routes import Route
 from trioetcd.frontend.v2 import auth, keys, members
 from trioetcd.frontend.v2.charged import ChargedHandler
 from trioetcd.frontend.v2.responses import READ_METHODS, Responder, dumps

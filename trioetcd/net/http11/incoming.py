@@ -7,7 +7,7 @@ import trio
 from trioetcd.net.http11.messages import RECEIVE_BYTES, BadBody, BadRequest, BodyTooLarge, ClientGone, Limits, Request
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.net.sockets import InlineReceiver, InlineStream
-from trioetcd.stored_errors import detached
+from trioetcd.util.stored_errors import detached
 
 
 class Incoming:

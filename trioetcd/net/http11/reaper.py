@@ -10,10 +10,10 @@ from typing import Final
 
 import trio
 
-from trioetcd.fairness.flows import current_flow
 from trioetcd.net.http11.server import ServerConnection
 from trioetcd.net.http11.states import Phase
 from trioetcd.net.sockets import pace
+from trioetcd.scheduling.fairness.flows import current_flow
 
 _SWEEP_SECONDS: Final = 0.25
 

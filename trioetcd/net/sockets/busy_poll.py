@@ -17,7 +17,7 @@ import os
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from trioetcd.delays import DoublingDelay
+from trioetcd.util.delays import DoublingDelay
 
 REVIEW_SECONDS: Final = 1.0
 PAUSE_SECONDS_MAX: Final = 32.0

@@ -8,9 +8,9 @@ from typing import Final
 
 import trio
 
-from trioetcd.error_groups import first_error
 from trioetcd.net.sockets.resolver import addresses_of
 from trioetcd.net.sockets.steps import begin_step
+from trioetcd.util.error_groups import first_error
 
 _NEXT_ADDRESS_SECONDS: Final = 0.25
 """How long an attempt may take before the next address is also tried (RFC 8305, section 5)."""

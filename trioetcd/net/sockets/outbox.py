@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 import trio
 
-from trioetcd.parking import Signal
+from trioetcd.scheduling.waiters import Signal
 
 _GROUP: Final = 16
 

@@ -12,10 +12,10 @@ from typing import Final
 import outcome
 import trio
 
-from trioetcd.fairness.flows import STEP_COST, current_flow
 from trioetcd.net.sockets.epoll_reader import EpollReader
 from trioetcd.net.sockets.inline import InlineCalls, InlineReceiver, InlineStream
 from trioetcd.net.sockets.outbox import BufferedOutput
+from trioetcd.scheduling.fairness.flows import STEP_COST, current_flow
 
 _RECEIVE_BYTES = 65_536
 _KEEPALIVE_SECONDS: Final = 15

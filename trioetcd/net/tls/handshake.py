@@ -8,11 +8,11 @@ from typing import Final
 
 import trio
 
-from trioetcd.fairness.lock import FairLock
 from trioetcd.net.sockets import EpollReader, LeanSocketStream
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.secure_socket import SecureSocket
 from trioetcd.net.tls.session import TlsSession
+from trioetcd.scheduling.fairness.lock import FairLock
 
 _RECEIVE_BYTES: Final = 16_384
 _HANDSHAKE_BYTES_MAX: Final = 256 * 1024

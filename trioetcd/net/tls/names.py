@@ -6,8 +6,8 @@ import re
 from typing import Final
 
 from trioetcd.config.tls import TlsConfig
-from trioetcd.host_names import address_of
 from trioetcd.net.tls.certificate import Certificate, IpAddress
+from trioetcd.util.host_names import address_of
 
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 

@@ -14,11 +14,11 @@ from typing import Any, Final
 from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL, crypto
 
-from trioetcd.host_names import to_dial
 from trioetcd.net.tls.names import parse_address
 from trioetcd.net.tls.reasons import TlsFailure, explain
 from trioetcd.net.tls.session import ENCRYPT_BYTES_MAX, RECORD_BYTES_MAX, TlsSession
 from trioetcd.net.tls.verification import Trust, Verification
+from trioetcd.util.host_names import to_dial
 
 _ffi: Final[Any] = Binding().ffi
 _lib: Final[Any] = Binding().lib

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from trioetcd.host_names import address_of, to_verify
+from trioetcd.util.host_names import address_of, to_verify
 
 
 class SelfSigned(NamedTuple):

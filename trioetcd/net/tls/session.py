@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from trioetcd.host_names import without_zone
 from trioetcd.net.tls.certificate import Certificate
 from trioetcd.net.tls.reasons import TlsFailure, explain
+from trioetcd.util.host_names import without_zone
 
 RECORD_BYTES_MAX: Final = 16_384
 ENCRYPT_BYTES_MAX: Final = 65_536

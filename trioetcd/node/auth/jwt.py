@@ -20,13 +20,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
-from trioetcd import json_text
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.config import StartRefused
 from trioetcd.config.auth import JwtTokens
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_key, read_public_key
 from trioetcd.storage.auth.access import AuthInfo
+from trioetcd.util import json_text
 
 VERIFY_ONLY: Final = (Code.UNKNOWN, "auth: token signing attempted with verify-only key")
 """etcd's error for an attempt to issue a token when only a public key is configured."""

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 import bcrypt
 
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.fairness.lock import FairLock
+from trioetcd.scheduling.fairness.lock import FairLock
 
 T = TypeVar("T")
 

@@ -15,7 +15,7 @@ import trio
 from trioetcd.config import MemberConfig
 from trioetcd.node.consensus.snapshotting import Snapshotter
 from trioetcd.node.environment import Environment
-from trioetcd.storage.filesystem import FileIdentity, FilesLost
+from trioetcd.storage.disk.filesystem import FileIdentity, FilesLost
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.wal import WriteAheadLog
 

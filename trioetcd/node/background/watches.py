@@ -6,9 +6,9 @@ from random import Random
 
 import trio
 
-from trioetcd.node.background.compaction import Compactor
-from trioetcd.parking import Signal
-from trioetcd.slicing.scheduling import run_slices
+from trioetcd.node.compaction.compactor import Compactor
+from trioetcd.scheduling.slicing.runner import run_slices
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.unsynced import LANES

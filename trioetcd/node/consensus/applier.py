@@ -22,9 +22,9 @@ from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.reconfig.changes import Reconfiguration
-from trioetcd.parking import Signal
 from trioetcd.raft import RawNode, decode_conf_change_entry
 from trioetcd.raft.types import NO_NODE, NORMAL, ConfChange, ConfChangeType, Entry, SnapshotMetadata, make
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.machine import Committed, StateMachine
 
 SLICE_ENTRIES_MAX: Final = 256

@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
-from trioetcd.parking import Signal
 from trioetcd.raft import RawNode
+from trioetcd.scheduling.waiters import Signal
 
 COMMIT_NOTICE_DELAY_SECONDS: Final = 0.002
 """Roughly the interval between a client's consecutive writes."""

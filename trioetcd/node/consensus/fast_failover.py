@@ -21,8 +21,8 @@ import trio
 
 from trioetcd.log import Logger
 from trioetcd.node.leadership import Leadership
-from trioetcd.parking import Signal
 from trioetcd.raft.types import NO_NODE
+from trioetcd.scheduling.waiters import Signal
 
 JITTER_HEARTBEATS: Final = (3, 6)
 """Range of the random delay between campaigns, in heartbeat intervals.

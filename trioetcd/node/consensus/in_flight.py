@@ -21,8 +21,8 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import NamedTuple
 
-from trioetcd.fairness.flows import Client
-from trioetcd.parking import Waiter
+from trioetcd.scheduling.fairness.flows import Client
+from trioetcd.scheduling.waiters import Waiter
 from trioetcd.storage.requests import RaftRequest, proposal_id
 
 

@@ -14,14 +14,14 @@ from typing import Final, NamedTuple
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.proto_codec import encoded_size
-from trioetcd.fairness.flows import OWN, Client
-from trioetcd.hangups import HELD_SECONDS
 from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.consensus.in_flight import Batch, InFlight
 from trioetcd.node.consensus.waiting_writes import WaitingWrites, Write
-from trioetcd.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import NO_LIMIT, make
+from trioetcd.scheduling.fairness.flows import OWN, Client
+from trioetcd.scheduling.hangups import HELD_SECONDS
+from trioetcd.scheduling.waiters import Parked, Signal, Waiter
 from trioetcd.storage.internal_ops import TokenGranted
 from trioetcd.storage.request_kinds import KINDS, Gate
 from trioetcd.storage.requests import (

@@ -17,11 +17,11 @@ from typing import Final, NamedTuple, Protocol
 import trio
 
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.fairness.flows import STEP_COST
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.leadership import Leadership
-from trioetcd.parking import Parked, Signal, Waiter
 from trioetcd.raft.types import ReadState
+from trioetcd.scheduling.fairness.flows import STEP_COST
+from trioetcd.scheduling.waiters import Parked, Signal, Waiter
 
 RETRY_SECONDS: Final = 0.5
 _SLICE_SECONDS: Final = 0.02

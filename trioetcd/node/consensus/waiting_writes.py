@@ -17,9 +17,9 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from trioetcd.fairness.flows import OWN, Client, Flow
-from trioetcd.fairness.queue import FairQueue
-from trioetcd.parking import Waiter
+from trioetcd.scheduling.fairness.flows import OWN, Client, Flow
+from trioetcd.scheduling.fairness.queue import FairQueue
+from trioetcd.scheduling.waiters import Waiter
 from trioetcd.storage.growth import COPIES_MAX, copied_values
 from trioetcd.storage.requests import RaftRequest
 

@@ -16,9 +16,9 @@ import msgspec
 import trio
 
 from trioetcd.node.environment import RunBlocking
-from trioetcd.parking import Signal
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import APP_RESP, Entry, HardState, Message, Snapshot, SnapshotMetadata
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.snapshots import SnapshotFiles
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 

@@ -17,7 +17,7 @@ from typing import Final
 import trio
 
 from trioetcd.node.environment import RunBlocking
-from trioetcd.parking import Signal
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.engine.buffered import Flusher, WriteSlices
 from trioetcd.storage.machine import StateMachine
 

@@ -14,8 +14,8 @@ from weakref import WeakKeyDictionary
 
 import trio
 
-from trioetcd import json_text
-from trioetcd.slicing import Slices, run_to_completion
+from trioetcd.scheduling.slicing import Slices, run_to_completion
+from trioetcd.util import json_text
 
 POLL_SECONDS: Final = 5.0
 TASKS_PER_SLICE: Final = 500
@@ -25,7 +25,7 @@ _TASKS_PER_SECOND: Final = 1000
 """Maximum average scan rate. With many tasks, scans become less frequent to limit CPU use."""
 _STEP_COUNTER: Final = "_schedule_points"
 
-_BASIC: Final = ("trioetcd.parking", "trioetcd.net.sockets.")
+_BASIC: Final = ("trioetcd.scheduling.waiters", "trioetcd.net.sockets.")
 """Low-level wait modules. Their callers are shown instead, which is more informative."""
 
 _nursery_names: Final[WeakKeyDictionary[trio.Nursery, str]] = WeakKeyDictionary()

@@ -10,7 +10,7 @@ import msgpack
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.slicing.scheduling import run_slices
+from trioetcd.scheduling.slicing.runner import run_slices
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import HashKv, RevisionUnwritten, hash_in_slices

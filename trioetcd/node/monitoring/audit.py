@@ -13,7 +13,6 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from trioetcd import json_text
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.services import Rpc
@@ -23,6 +22,7 @@ from trioetcd.metrics import CODE_NAMES
 from trioetcd.node.diagnostics.slow_work import LOG_INTERVAL_SECONDS
 from trioetcd.node.diagnostics.subjects import subject_of
 from trioetcd.node.monitoring.calls import EndedCall
+from trioetcd.util import json_text
 
 _READS: Final = frozenset(
     {

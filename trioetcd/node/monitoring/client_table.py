@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from trioetcd.fairness.flows import Client
-from trioetcd.fairness.ranking import busiest, load_of
 from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
+from trioetcd.scheduling.fairness.flows import Client
+from trioetcd.scheduling.fairness.ranking import busiest, load_of
 
 SAMPLE_SECONDS: Final = 1.0
 ROWS_MAX: Final = 100

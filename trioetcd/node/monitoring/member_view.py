@@ -15,7 +15,7 @@ from trioetcd.node.diagnostics import task_tree
 from trioetcd.node.monitoring.metrics import MemberMetricsSource
 from trioetcd.node.service.registry import Services
 from trioetcd.raft import StateType
-from trioetcd.slicing import Slices
+from trioetcd.scheduling.slicing import Slices
 
 
 class MemberView:

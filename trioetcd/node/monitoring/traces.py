@@ -20,7 +20,7 @@ from trioetcd.api.errors import Code
 from trioetcd.config.tracing import TracingConfig
 from trioetcd.metrics import CODE_NAMES
 from trioetcd.node.monitoring.calls import EndedCall
-from trioetcd.varint import varint
+from trioetcd.util.varint import varint
 
 SPANS_MAX: Final = 16_384
 """The queue limit, about 4 MB. Further spans are dropped and counted."""

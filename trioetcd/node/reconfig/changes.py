@@ -18,8 +18,8 @@ from typing import cast
 import trio
 
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.parking import Parked, Signal
 from trioetcd.raft.types import ConfChange, ConfChangeType
+from trioetcd.scheduling.waiters import Parked, Signal
 from trioetcd.storage.machine import Outcome, StateMachine
 from trioetcd.storage.members import SUPERSEDED, Member, encode_member_context
 

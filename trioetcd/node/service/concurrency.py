@@ -19,12 +19,12 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
-from trioetcd.hangups import serving_client
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext
 from trioetcd.node.service.kv import KvService
 from trioetcd.node.service.lease import LeaseService
 from trioetcd.node.service.watch import WatchService, WatchSession
+from trioetcd.scheduling.hangups import serving_client
 from trioetcd.storage.leases import NO_LEASE
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent
 

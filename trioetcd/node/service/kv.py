@@ -15,16 +15,16 @@ from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.large_responses import SlicedKvs, is_sliced
 from trioetcd.metrics import Durations
 from trioetcd.node.auth.authenticator import Authenticator
-from trioetcd.node.background.compaction import Compactor
 from trioetcd.node.calls import CallContext, Deferred, WouldBlock, run_two_steps
+from trioetcd.node.compaction.compactor import Compactor
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
 from trioetcd.node.space.quota import Quota
-from trioetcd.parking import Waiter
-from trioetcd.slicing import Allowance, Slices, Unfinished
-from trioetcd.slicing.scheduling import next_slice, run_slices
+from trioetcd.scheduling.slicing import Allowance, Slices, Unfinished
+from trioetcd.scheduling.slicing.runner import next_slice, run_slices
+from trioetcd.scheduling.waiters import Waiter
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.growth import count_operations
 from trioetcd.storage.machine import StateMachine
@@ -49,7 +49,7 @@ CATCH_UP_SECONDS: Final = 1.0
 """How long a serializable read waits for a revision. It must get a response even if the member has no quorum."""
 
 _OPERATION_COST: Final = 3
-"""Decoding and checking one operation of a transaction, or responding to it (`fairness/flows.py`)."""
+"""Decoding and checking one operation of a transaction, or responding to it (`scheduling/fairness/flows.py`)."""
 
 _PROBED_KEY: Final = b"health"
 _MAY_BE_FULL: Final = "the quota check may need to raise an alarm"

@@ -16,18 +16,18 @@ from trioetcd.node.background.leaderless import LeaderlessStreams
 from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leader_calls import LeaderCalls
-from trioetcd.node.lease_primary import LeasePrimary
-from trioetcd.node.lessor import Lessor
+from trioetcd.node.leases.lessor import Lessor
+from trioetcd.node.leases.primary import LeasePrimary
 from trioetcd.node.methods import Batched
 from trioetcd.node.protocols import LeaseForwarder
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
 from trioetcd.node.space.quota import Quota
-from trioetcd.parking import Waiter
+from trioetcd.scheduling.waiters import Waiter
 
 _KEYS_PER_CHECKPOINT: Final = 1_000
 _LISTED_COST: Final = 2
-"""Listing one lease or key (`fairness/flows.py`). It is charged in advance, because lists are not sliced."""
+"""Listing one lease or key (`scheduling/fairness/flows.py`). It is charged in advance, because lists are not sliced."""
 KEYS_LISTED_MAX: Final = 200_000
 """Maximum keys listed for one lease. They are encoded without yielding, which takes about 80 ms at this limit."""
 

@@ -12,6 +12,7 @@ from trioetcd.config.version import SERVER_VERSION
 from trioetcd.metrics import Durations
 from trioetcd.node.calls import CallContext
 from trioetcd.node.consensus.driver import RaftDriver
+from trioetcd.node.identity.standing import Standing
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.maintenance.downgrade import Downgrades, parse_minor
 from trioetcd.node.maintenance.hashing import hash_keys, hash_state, wait_written
@@ -21,7 +22,6 @@ from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
 from trioetcd.node.space.defragment import Defragmenter
 from trioetcd.node.space.quota import Quota
-from trioetcd.node.standing.reports import Standing
 from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.machine import StateMachine
 

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from trioetcd.api.services import Rpc
-from trioetcd.node.admission import Admission
 from trioetcd.node.calls import TwoSteps
-from trioetcd.node.limiter import Limiter
+from trioetcd.node.limits.limiter import Limiter
 from trioetcd.node.methods import Method, ServerStreaming, Unary, Watching
+from trioetcd.node.service.admission import Admission
 from trioetcd.node.service.auth import AuthService
 from trioetcd.node.service.cluster import ClusterService
 from trioetcd.node.service.election import ElectionService

@@ -27,8 +27,8 @@ from trioetcd.node.calls import (
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.space.quota import Quota
-from trioetcd.parking import Waiter
 from trioetcd.raft.types import make
+from trioetcd.scheduling.waiters import Waiter
 from trioetcd.storage.requests import RaftRequest
 
 

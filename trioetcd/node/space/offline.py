@@ -10,7 +10,7 @@ import trio
 from trioetcd.log import Logger
 from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.space.defragment import Defragmenter
-from trioetcd.storage.filesystem import OsFileSystem
+from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.machine import StateMachine
 
 

@@ -23,7 +23,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
-from trioetcd.parking import Signal
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.growth import growth_bytes
 from trioetcd.storage.internal_ops import AlarmRaised
 from trioetcd.storage.machine import EMPTY_BYTES, Committed, StateMachine

@@ -19,7 +19,7 @@ from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.space.quota import Quota
-from trioetcd.slicing.scheduling import run_slices
+from trioetcd.scheduling.slicing.runner import run_slices
 from trioetcd.storage.auth.records import ROOT_USER
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.usage import Usage, estimate_usage, measure_history

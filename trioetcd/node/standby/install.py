@@ -13,20 +13,20 @@ from typing import Final
 import trio
 
 from trioetcd.api.errors import ApiError
-from trioetcd.delays import DoublingDelay
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot, Snapshotter
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import SnapshotMetadata
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage, write_pairs
-from trioetcd.storage.filesystem import DiskFailure
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.standby.commands import Vote
 from trioetcd.storage.standby.states import Event
 from trioetcd.storage.standby.votes import Tally
+from trioetcd.util.delays import DoublingDelay
 
 _POLL_SECONDS: Final = 0.02
 _REVOTE_SECONDS_MIN: Final = 2.0

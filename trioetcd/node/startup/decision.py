@@ -1,8 +1,8 @@
 """Decides how a member starts, from its directory, its flags and its peers' statements. These functions are pure.
 
-The table of decisions and the safety argument are in node/standing/DESIGN.md, under "Starting a member".
+The table of decisions and the safety argument are in node/identity/DESIGN.md, under "Starting a member".
 
-Peers that do not respond are missing from the input. If they show up later, `node/standing/survey.py` judges them.
+Peers that do not respond are missing from the input. If they show up later, `node/identity/survey.py` judges them.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace, urls_except, urls_overlap
 from trioetcd.config.advice import advise, message_of
-from trioetcd.node.standing.addresses import Occupant, Presence, who_is_at
-from trioetcd.node.standing.rules import Stop, judge_start, occupied, running_majority, shows_eviction, stops_force
-from trioetcd.node.standing.sides import difference, is_misplaced
-from trioetcd.node.standing.statement import Program, Statement
+from trioetcd.node.identity.addresses import Occupant, Presence, who_is_at
+from trioetcd.node.identity.rules import Stop, judge_start, occupied, running_majority, shows_eviction, stops_force
+from trioetcd.node.identity.sides import difference, is_misplaced
+from trioetcd.node.identity.statement import Program, Statement
 from trioetcd.node.startup.force_new_cluster import has_moved
 from trioetcd.node.startup.initial_cluster import initial_members, own_member
 from trioetcd.node.startup.joining import (

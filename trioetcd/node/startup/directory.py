@@ -20,9 +20,9 @@ import msgspec
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.config.advice import advise, message_of
 from trioetcd.node.environment import Environment
+from trioetcd.node.identity.announcer import draw_id
+from trioetcd.node.identity.statement import Statement, is_founder
 from trioetcd.node.protocols import PeerInfo
-from trioetcd.node.standing.announcer import draw_id
-from trioetcd.node.standing.statement import Statement, is_founder
 from trioetcd.node.startup.bootstrap import (
     check_position,
     first_members,
@@ -50,8 +50,7 @@ from trioetcd.node.startup.ownership import (
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import Entry, EntryType, HardState, SnapshotMetadata
-from trioetcd.storage.engine import Engine, EngineDamage
-from trioetcd.storage.filesystem import (
+from trioetcd.storage.disk.filesystem import (
     TEMPORARY_SUFFIX,
     DirectoryInUse,
     DiskFailure,
@@ -59,6 +58,7 @@ from trioetcd.storage.filesystem import (
     how_to_grant_access,
     replace_file,
 )
+from trioetcd.storage.engine import Engine, EngineDamage
 from trioetcd.storage.identity.claims import BOOTSTRAP_TERM
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import (

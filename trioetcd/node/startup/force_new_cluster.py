@@ -5,7 +5,7 @@ same history. The entire local log is treated as committed. This may include una
 acknowledged write that reached this member. (etcd discards entries not known to be committed.)
 
 The other members may come back. The removals are therefore preceded by a new origin (`storage/identity/history.py`), so
-that those members are not simply told that they were removed: `node/standing/rules.py` decides which side stops.
+that those members are not simply told that they were removed: `node/identity/rules.py` decides which side stops.
 
 The flag takes effect only once, because leaving it in a unit file would otherwise remove new members on every restart.
 A marker file records that it was used, and starting without the flag deletes the marker.
@@ -31,13 +31,13 @@ from trioetcd.config import (
 )
 from trioetcd.log import Logger
 from trioetcd.net.sockets.steps import LOOKUP_SECONDS
-from trioetcd.node.standing.statement import Statement
+from trioetcd.node.identity.statement import Statement
 from trioetcd.node.startup.initial_cluster import Resolve
 from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.raft import encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
-from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.disk.filesystem import FileSystem
 from trioetcd.storage.identity.compatibility import encode_change
 from trioetcd.storage.identity.history import Cause
 from trioetcd.storage.identity.lineage import LineageChange

@@ -15,8 +15,8 @@ from trioetcd.config.advice import advise
 from trioetcd.config.layout import Layout
 from trioetcd.node.environment import Environment
 from trioetcd.node.startup.ownership import CERTIFICATES, OWNER_FILE
+from trioetcd.storage.disk.filesystem import FileSystem
 from trioetcd.storage.engine.leveldb_files import DATABASE_FILE_NAME
-from trioetcd.storage.filesystem import FileSystem
 from trioetcd.storage.wal import newest
 from trioetcd.storage.wal.segment import present_segments
 

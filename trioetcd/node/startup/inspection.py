@@ -14,18 +14,18 @@ import msgpack
 from trioetcd.config import StartRefused
 from trioetcd.config.layout import Layout
 from trioetcd.log import Logger
-from trioetcd.node.standing.sides import difference
-from trioetcd.node.standing.statement import Statement
+from trioetcd.node.identity.sides import difference
+from trioetcd.node.identity.statement import Statement
 from trioetcd.node.startup.bootstrap import check_log_follows_restore
 from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.marks import read_directory_id, read_mark
 from trioetcd.node.startup.ownership import OWN_NAME, OWNER_FILE, check_not_truncated_by_etcd, check_owner, owner_of
 from trioetcd.raft.types import Entry, EntryType
+from trioetcd.storage.disk.filesystem import FileSystem, is_media_error
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.closed_copy import open_copy
 from trioetcd.storage.engine.folder import received_path
 from trioetcd.storage.engine.leveldb_files import CURRENT
-from trioetcd.storage.filesystem import FileSystem, is_media_error
 from trioetcd.storage.machine import Committed, StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.requests import decode_proposal

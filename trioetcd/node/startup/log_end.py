@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from trioetcd.node.standing.statement import Statement
+from trioetcd.node.identity.statement import Statement
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.storage.auth.root_setup import is_root_setup

@@ -14,9 +14,9 @@ from typing import Final
 from trioetcd.config import MemberConfig, how_to_rejoin
 from trioetcd.config.advice import advise
 from trioetcd.config.layout import Layout
-from trioetcd.node.standing.rules import with_steps
+from trioetcd.node.identity.rules import with_steps
 from trioetcd.node.startup.own_record import chosen_peer_urls
-from trioetcd.storage.filesystem import FileSystem, read_file, replace_file
+from trioetcd.storage.disk.filesystem import FileSystem, read_file, replace_file
 
 _BYTES_MAX: Final = 4096
 

@@ -14,7 +14,7 @@ from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.known_requests import KnownRequests
 from trioetcd.node.space.quota import Quota
-from trioetcd.parking import Signal
+from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind

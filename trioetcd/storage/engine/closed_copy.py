@@ -11,14 +11,14 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
+from trioetcd.storage.disk.filesystem import is_media_error
 from trioetcd.storage.engine.errors import EngineDamage, EngineMissing
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.leveldb_check import manifest_of
 from trioetcd.storage.engine.leveldb_files import CURRENT, copy_database, data_bytes, refer_to_database
 from trioetcd.storage.engine.leveldb_log import LevelDamage
 from trioetcd.storage.engine.leveldb_table import table_path
-from trioetcd.storage.filesystem import is_media_error
+from trioetcd.util import file_checks
 
 COPY_NAME: Final = "db.snap-copy"
 """Startup removes this directory if a killed process left it behind."""
@@ -63,7 +63,7 @@ def open_copy(path: Path, *, is_empty: bool = False) -> Iterator[LevelEngine]:
 def _open_at(copy: Path, original: Path | None) -> LevelEngine:
     try:
         if original is not None:
-            if not presence.is_file(original / CURRENT):
+            if not file_checks.is_file(original / CURRENT):
                 raise EngineMissing(original)
             refer_to_database(original, copy, [table_path(original, one) for one in manifest_of(original).table_sizes])
         return LevelEngine.open(copy, create=original is None)

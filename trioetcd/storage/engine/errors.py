@@ -9,7 +9,7 @@ from typing import Final
 
 from trioetcd.config import how_to_copy, how_to_replace
 from trioetcd.config.advice import advise
-from trioetcd.storage.filesystem import how_to_fix
+from trioetcd.storage.disk.filesystem import how_to_fix
 
 _HARMLESS_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.EMFILE, errno.EROFS, errno.EACCES)
 """ENFILE precedes EMFILE because its text contains the other's."""

@@ -45,7 +45,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from trioetcd import presence
+from trioetcd.storage.disk.filesystem import INODES_MIN, OsFileSystem, lacks_inodes
 from trioetcd.storage.engine.binding import plyvel, require_leveldb, text_of
 from trioetcd.storage.engine.errors import EngineDamage, EngineMissing, TidyingFailed
 from trioetcd.storage.engine.leveldb_check import check_tables, find_damaged_table, manifest_of, prepare_open
@@ -64,8 +64,8 @@ from trioetcd.storage.engine.leveldb_replay import ExpectedReplay
 from trioetcd.storage.engine.live_files import LiveFiles
 from trioetcd.storage.engine.protocol import Batch, TidySlices, View
 from trioetcd.storage.engine.staged_values import PREFIX, StagedValues, StagedView, has_staged_keys
-from trioetcd.storage.filesystem import INODES_MIN, OsFileSystem, lacks_inodes
 from trioetcd.storage.schema import prefix_end
+from trioetcd.util import file_checks
 
 # LevelDB's default of 4 MiB causes write stalls and slows reads of recent data. With 64 MiB, flushing a table delays
 # WAL fsyncs and nearly doubles the p99 latency of large puts.
@@ -489,7 +489,7 @@ def _recover(path: Path, *, create: bool, write_buffer_bytes: int) -> tuple[Any,
 
 
 def _prepare_existing(path: Path) -> tuple[list[Cut], ExpectedReplay]:
-    if not presence.is_file(path / CURRENT):
+    if not file_checks.is_file(path / CURRENT):
         raise EngineMissing(path)
     try:
         manifest = manifest_of(path)

@@ -20,11 +20,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
 from trioetcd.storage.engine.leveldb_format import Broken, Manifest, read_manifest
 from trioetcd.storage.engine.leveldb_log import Cut, LevelDamage, cut_broken_logs, cut_file
 from trioetcd.storage.engine.leveldb_splits import repeat_split_deletions
 from trioetcd.storage.engine.leveldb_table import find_fault, table_path
+from trioetcd.util import file_checks
 
 _SEARCHED_BYTES_MAX: Final = 1 << 30
 
@@ -53,7 +53,7 @@ def prepare_open(directory: Path, manifest: Manifest) -> list[Cut]:
 def manifest_of(directory: Path) -> Manifest:
     """Read the current manifest. Raises `LevelDamage` if it is missing or has no valid edits."""
     name = (directory / "CURRENT").read_text("ascii", "replace")
-    if not name.endswith("\n") or not presence.is_file(directory / name[:-1]):
+    if not name.endswith("\n") or not file_checks.is_file(directory / name[:-1]):
         raise LevelDamage(f"its CURRENT file names the manifest {name!r}, which does not exist")
     try:
         return read_manifest(directory / name[:-1])
@@ -65,7 +65,7 @@ def check_tables(directory: Path, tables: Mapping[int, int]) -> None:
     """Raise `LevelDamage` if a table is missing or has the wrong size. `tables` maps file numbers to sizes."""
     for number, size_bytes in tables.items():
         path = table_path(directory, number)
-        if (status := presence.status_of(path)) is None:
+        if (status := file_checks.status_of(path)) is None:
             raise LevelDamage(f"its table {path.name} is missing")
         if status.st_size != size_bytes:
             raise LevelDamage(f"its table {path.name} has {status.st_size} bytes, expected {size_bytes}")

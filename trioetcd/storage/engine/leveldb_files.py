@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
+from trioetcd.storage.disk.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem, restrict_mode
 from trioetcd.storage.engine.errors import EngineMissing
-from trioetcd.storage.filesystem import DIRECTORY_MODE, FILE_MODE, OsFileSystem, restrict_mode
+from trioetcd.util import file_checks
 
 BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
 CURRENT: Final = "CURRENT"
@@ -95,7 +95,7 @@ def try_link(source: Path, target: Path) -> bool:
 
 def prepare_new(path: Path) -> bool:
     """Prepare the directory for a new database, or return False if a database already exists."""
-    if presence.is_file(path / CURRENT) and (path / CURRENT).read_bytes() != _FIRST_MANIFEST:
+    if file_checks.is_file(path / CURRENT) and (path / CURRENT).read_bytes() != _FIRST_MANIFEST:
         return False
     OsFileSystem().make_directory(path)
     if any(file.suffix in _DATA_SUFFIXES and file.stat().st_size for file in _files_of(path)):
@@ -106,7 +106,7 @@ def prepare_new(path: Path) -> bool:
 
 def remove_engine(path: Path) -> None:
     """Durably remove a closed database and its directory, if it exists."""
-    if presence.exists(path):
+    if file_checks.exists(path):
         empty_engine(path)
         shutil.rmtree(path)
         OsFileSystem().sync_directory(path.parent)
@@ -125,10 +125,10 @@ def restrict_modes(path: Path) -> None:
     restrict_mode(path, DIRECTORY_MODE)
     for file in _files_of(path):
         with suppress(FileNotFoundError):  # LevelDB removes files in its own thread.
-            if not presence.is_symlink(file):
+            if not file_checks.is_symlink(file):
                 restrict_mode(file, FILE_MODE)
 
 
 def _files_of(path: Path) -> list[Path]:
     """List regular files only, because a mount point may contain `lost+found`."""
-    return presence.files_in(path, own=DATABASE_FILE_NAME)
+    return file_checks.files_in(path, own=DATABASE_FILE_NAME)

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from trioetcd.storage.wal.record import crc32c
-from trioetcd.varint import VarintOverflow, read_varint
+from trioetcd.util.varint import VarintOverflow, read_varint
 
 FULL, FIRST, MIDDLE, LAST = range(1, 5)
 BATCH_HEADER: Final = struct.Struct("<QI")

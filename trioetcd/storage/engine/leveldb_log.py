@@ -26,13 +26,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from trioetcd import presence
-from trioetcd.storage import syscalls
+from trioetcd.storage.disk import syscalls
+from trioetcd.storage.disk.filesystem import OsFileSystem, replace_file
+from trioetcd.storage.disk.write_back import write_in_slices
 from trioetcd.storage.engine.leveldb_format import BATCH_HEADER, DELETION, Broken, frame_payload, read_payloads
-from trioetcd.storage.filesystem import OsFileSystem, replace_file
 from trioetcd.storage.wal.record import crc32c
-from trioetcd.storage.write_back import write_in_slices
-from trioetcd.varint import varint
+from trioetcd.util import file_checks
+from trioetcd.util.varint import varint
 
 _SYNCED: Final = struct.Struct("<QQ")
 _SYNCED_NAME: Final = "SYNCED"
@@ -147,7 +147,7 @@ def _sync_file(path: Path) -> None:
 
 def _read_synced(directory: Path) -> LogPosition:
     path = directory / _SYNCED_NAME
-    if not presence.exists(path):
+    if not file_checks.exists(path):
         return LogPosition(0, 0)
     data = path.read_bytes()
     if len(data) != _SYNCED.size + 4 or struct.pack("<I", crc32c(0, data[: _SYNCED.size])) != data[_SYNCED.size :]:

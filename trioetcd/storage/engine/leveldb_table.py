@@ -15,10 +15,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from trioetcd import presence
 from trioetcd.storage.engine.leveldb_format import DELETION, KEY_TRAILER_BYTES, Broken, Version, masked
 from trioetcd.storage.wal.record import crc32c
-from trioetcd.varint import VarintOverflow, read_varint
+from trioetcd.util import file_checks
+from trioetcd.util.varint import VarintOverflow, read_varint
 
 _FOOTER_BYTES: Final = 48
 _MAGIC: Final = 0xDB4775248B80FB57.to_bytes(8, "little")
@@ -31,7 +31,7 @@ _COPIES: Final = {1: (1, 4), 2: (2, 1), 3: (4, 1)}
 def table_path(directory: Path, number: int) -> Path:
     """Return the path of a table. LevelDB falls back to the suffix of its early releases."""
     path = directory / f"{number:06d}.ldb"
-    return former if not presence.exists(path) and presence.exists(former := path.with_suffix(".sst")) else path
+    return former if not file_checks.exists(path) and file_checks.exists(former := path.with_suffix(".sst")) else path
 
 
 def find_version(path: Path, key: bytes) -> Version | None:

@@ -22,8 +22,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from trioetcd.storage.disk.write_back import begin_writing
 from trioetcd.storage.engine.leveldb_files import has_less_free
-from trioetcd.storage.write_back import begin_writing
 
 CHECK_INTERVAL_BYTES: Final = 128 << 10  # bytes written between checks; 20 to 40 ms under load
 HELD_MAX: Final = 20_000

@@ -26,13 +26,13 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, Self
 
-from trioetcd import presence
+from trioetcd.storage.disk.filesystem import File, OsFileSystem, ReadOnlyFileSystem
 from trioetcd.storage.engine.errors import EngineDamage
 from trioetcd.storage.engine.leveldb_files import STAGED_SUFFIX
 from trioetcd.storage.engine.protocol import Batch, Reader, View
-from trioetcd.storage.filesystem import File, OsFileSystem, ReadOnlyFileSystem
 from trioetcd.storage.schema import META_STANDBY_SNAPSHOT, prefix_end
 from trioetcd.storage.wal.record import crc32c
+from trioetcd.util import file_checks
 
 PREFIX: Final = META_STANDBY_SNAPSHOT
 
@@ -62,7 +62,7 @@ class StagedValues:
         self._appending: int | None = None  # never an earlier run's file, which may be linked into a copy
         self.files: Mapping[int, _OpenFile] = {  # replaced on each change, so that readers can keep it
             int(path.stem): _OpenFile(ReadOnlyFileSystem().open(path))
-            for path in presence.matching(directory, f"*{STAGED_SUFFIX}")
+            for path in file_checks.matching(directory, f"*{STAGED_SUFFIX}")
         }
         self._numbers = count(max(self.files, default=0) + 1)
         self.is_in_use = False  # whether the database may contain a reference

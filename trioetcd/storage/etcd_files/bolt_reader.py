@@ -11,6 +11,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple, Self
 
+from trioetcd.storage.disk.syscalls import require_unix
 from trioetcd.storage.etcd_files.bolt_format import (
     BRANCH,
     BRANCH_KIND,
@@ -26,7 +27,6 @@ from trioetcd.storage.etcd_files.bolt_format import (
     BoltDamage,
     fnv_1a,
 )
-from trioetcd.storage.syscalls import require_unix
 
 _PAGE_BYTES_ALLOWED: Final = frozenset(1 << bits for bits in range(9, 17))
 """bbolt uses the page size of the machine that created the file, typically 4, 16 or 64 KiB."""

@@ -10,13 +10,13 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from trioetcd import presence
-from trioetcd.storage import syscalls
+from trioetcd.storage.disk import syscalls
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.raft_log import RaftLog, RaftLogGap, begins_with_first_entry, read_log
 from trioetcd.storage.etcd_files.state import position
 from trioetcd.storage.etcd_files.v2_store import V2Snapshot, newest_snapshot
+from trioetcd.util import file_checks
 
 DIGEST_BYTES: Final = 32
 _SECTOR_BYTES: Final = 512
@@ -56,8 +56,8 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
     A snapshot's SHA-256 is verified unless `check_hash` is false. Raises `SourceRefused`, `BoltDamage`, `RaftLogDamage`
     or `OSError`.
     """
-    if presence.is_directory(path):
-        file = next((path / one for one in _DATABASE_PATHS if presence.is_file(path / one)), None)
+    if file_checks.is_directory(path):
+        file = next((path / one for one in _DATABASE_PATHS if file_checks.is_file(path / one)), None)
         if file is None:
             raise SourceRefused(f"{path} has no member/snap/db: it is not an etcd data directory")
         with unused(file), BoltReader(file) as database:
@@ -90,7 +90,7 @@ def _read_needed_log(wal_directory: Path, snap_directory: Path, database: BoltRe
 
     A copy may lack the .snap files. etcd after 3.7 writes none, so any that it has are left from an earlier release.
     """
-    applied, files = position(database).index, presence.matching(snap_directory, "*.snap")
+    applied, files = position(database).index, file_checks.matching(snap_directory, "*.snap")
     if v2.index or begins_with_first_entry(wal_directory):
         try:
             return read_log(wal_directory, min(v2.index, applied))

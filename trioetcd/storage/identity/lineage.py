@@ -50,7 +50,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True):
     evicted: tuple[int, ...] = ()
     """The members that forced starts have removed. They may still be running as a cluster."""
     is_seed_optional: bool = False
-    """Whether members without a seed were found to have the same data (`node/standing/compatibility.py`)."""
+    """Whether members without a seed were found to have the same data (`node/identity/compatibility.py`)."""
     seed_revision: int = 0
     """The revision with which this Raft group was restored, including any bump."""
     directories: dict[int, int] = msgspec.field(default_factory=dict)

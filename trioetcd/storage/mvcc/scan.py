@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from trioetcd.slicing import Slices
+from trioetcd.scheduling.slicing import Slices
 from trioetcd.storage.containers import SHARDS, Shards, empty_shards
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.leases import Lease, LeaseTable, load_leases

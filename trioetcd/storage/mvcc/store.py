@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from trioetcd.api import messages as m
-from trioetcd.slicing import complete
+from trioetcd.scheduling.slicing import complete
 from trioetcd.storage.mvcc.hash import CompactionHashes, HashKv, hash_kv
 from trioetcd.storage.mvcc.reader import read_range
 from trioetcd.storage.mvcc.versions import Versions

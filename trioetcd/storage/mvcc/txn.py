@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.slicing import UNLIMITED, Allowance, Slices, Unfinished, run_to_completion
+from trioetcd.scheduling.slicing import UNLIMITED, Allowance, Slices, Unfinished, run_to_completion
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.checks import KeySpans, keys_compared, tests_existence
 from trioetcd.storage.mvcc.reader import Reader, start_read

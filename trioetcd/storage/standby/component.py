@@ -4,7 +4,7 @@
 
 There is one writer at a time. CLAIM starts a session, and requests of earlier sessions are refused from then on, even
 if they were already in flight. Within a session requests are numbered, so a writer may resend one whose outcome it
-does not know. `trioetcd.standby` contains the writers. Session numbers never repeat, even after a DEMOTE.
+does not know. `trioetcd.tools.standby` contains the writers. Session numbers never repeat, even after a DEMOTE.
 
 INSTALL only sets `is_installing`. Before they apply another entry, the members either all replace their engines or all
 keep them (`votes.py`).

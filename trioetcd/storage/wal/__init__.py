@@ -6,7 +6,7 @@ decides whether an invalid final record is a torn write or corruption. `index` f
 
 from __future__ import annotations
 
-from trioetcd.storage.filesystem import DiskFailure
+from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.wal.index import WalIndex
 from trioetcd.storage.wal.log import WalStatus, WriteAheadLog
 from trioetcd.storage.wal.reading import WalContents, read_markers

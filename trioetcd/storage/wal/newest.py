@@ -15,7 +15,7 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from trioetcd.storage.filesystem import FileSystem, read_file, replace_file
+from trioetcd.storage.disk.filesystem import FileSystem, read_file, replace_file
 from trioetcd.storage.wal.record import crc32c
 
 NAME: Final = "newest"

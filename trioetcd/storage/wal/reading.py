@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from trioetcd.raft.types import Entry, HardState
-from trioetcd.storage.filesystem import FileSystem, is_media_error, read_file
+from trioetcd.storage.disk.filesystem import FileSystem, is_media_error, read_file
 from trioetcd.storage.wal.record import (
     Record,
     RecordInvalid,

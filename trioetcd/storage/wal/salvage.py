@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from trioetcd.raft.types import Entry, HardState
-from trioetcd.storage.filesystem import FileSystem, is_media_error
+from trioetcd.storage.disk.filesystem import FileSystem, is_media_error
 from trioetcd.storage.wal.newest import read_newest
 from trioetcd.storage.wal.record import RecordType, WalDamage, decode_marker, decode_save
 from trioetcd.storage.wal.segment import SegmentName, SegmentReader, present_segments

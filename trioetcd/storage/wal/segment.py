@@ -8,7 +8,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from trioetcd.storage.filesystem import FileSystem
+from trioetcd.storage.disk.filesystem import FileSystem
 from trioetcd.storage.wal.newest import read_newest
 from trioetcd.storage.wal.record import (
     HEADER_BYTES,

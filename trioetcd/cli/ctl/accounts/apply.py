@@ -8,7 +8,6 @@ from pathlib import Path
 
 import click
 
-from trioetcd import presence
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli.ctl.accounts import CERTIFICATE_ONLY
@@ -26,6 +25,7 @@ from trioetcd.client import Client, EtcdError
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.new_passwords import checked_password, read_password_file
 from trioetcd.storage.auth.records import ROOT_ROLE, ROOT_USER
+from trioetcd.util import file_checks
 
 
 async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool, updates_passwords: bool) -> None:
@@ -43,7 +43,7 @@ async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool,
     if prunes:
         require_no_loss_from_null(file.document, old, new)
 
-    folder = path.parent if presence.is_file(path) else Path()  # a pipe is in no useful folder
+    folder = path.parent if file_checks.is_file(path) else Path()  # a pipe is in no useful folder
     with call.outside_timeout():
         passwords = _read_passwords(file, old, folder, updates=updates_passwords)
     existing = sorted(passwords.keys() & old.users.keys())

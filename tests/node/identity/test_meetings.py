@@ -1,0 +1,308 @@
+"""Verdicts that need a meeting, the addresses that a forced cluster guards, and what 0.6.0 has stored."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from tests.harness.earlier_members import running_releases
+from tests.harness.mistakes import copy_disk, failure_of, set_disk, try_start
+from tests.node.identity.twins import configure, is_marked, stale_name, start_together
+from tests.node.remedies import assert_is_voter, error_of, peer_url, write_witness
+from tests.node.startup.observing import Logs, follower_of, is_serving, write
+from tests.starts.cases import Past
+from tests.starts.pasts import live_through
+from trioetcd.api import messages as m
+from trioetcd.peer.calls.replacement import ReplacementClient
+from trioetcd.peer.calls.requests import send
+from trioetcd.peer.identity.meetings import MEETING_PATH, NOT_MET
+from trioetcd.peer.identity.statements import STATEMENT_PATH
+from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
+from trioetcd.storage.identity.lineage import GUARD_SECONDS
+from trioetcd.testing.cluster import MemoryCluster
+
+BEFORE_MEETINGS = "0.6.0"
+LOST = "has run before on another data directory"
+
+
+async def kill_all(cluster):
+    for member in cluster.running:
+        member.may_fail = True
+        await member.kill()
+
+
+async def force(member):
+    configure(member, force_new_cluster=True)
+    await member.start()
+
+
+# -- members that meet
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("past", [Past.RESTORED, Past.PROMOTED])
+async def test_empty_members_yield_to_a_cluster_whose_ids_do_not_follow_from_its_flags(autojump_clock, tmp_path, past):
+    async with MemoryCluster(3, start=False) as cluster:
+        intact, *empty = cluster.members
+        await live_through(past, cluster, intact, tmp_path)
+        await write_witness(cluster)
+        await kill_all(cluster)
+        for member in empty:
+            member.wipe()
+        await start_together(empty)
+        await write(empty[0])
+        await start_together([intact])
+        await trio.sleep(3)
+        assert all(LOST in str(failure_of(one)) and is_marked(one) for one in empty)
+        assert intact.is_running
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [None, BEFORE_MEETINGS])
+async def test_former_members_yield_to_members_that_were_added_after_the_force(autojump_clock, release):
+    with running_releases(dict.fromkeys(("m1", "m2"), release)):
+        async with MemoryCluster(3) as cluster:
+            survivor, *former = cluster.members
+            await write_witness(cluster)
+            await kill_all(cluster)
+            await force(survivor)
+            added = [await cluster.add_member(through=survivor.client) for _ in range(2)]
+            await write(survivor)
+            await survivor.stop()
+            await start_together(former)
+            await trio.sleep(10)
+            assert [await is_serving(one) for one in (*former, *added)] == [False, False, True, True]
+            assert any(map(is_marked, former))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_written", [False, True])
+async def test_founders_that_elected_a_leader_on_empty_disks_replace_themselves(autojump_clock, has_written):
+    async with MemoryCluster(3, auto_replace=True) as cluster:
+        empty = cluster.members[:2]
+        await cluster.add_member()
+        await cluster.add_member()
+        await write_witness(cluster)
+        await kill_all(cluster)
+        for member in empty:
+            member.wipe()
+        await start_together(empty)
+        await cluster.wait_leader()
+        await trio.sleep(3)
+        if has_written:
+            await empty[0].client.call(m.LeaseGrantRequest(TTL=600))  # it leaves the revision as it is
+        await start_together(cluster.members[2:])
+        await trio.sleep(10)
+        for member in empty:
+            assert ("Restart it, and it replaces its former self" in str(failure_of(member))) != has_written
+            await try_start(member)
+            await trio.sleep(10)
+        if has_written:
+            assert all("This member keeps its data" in str(failure_of(one)) for one in empty)
+            return
+        for member in empty:
+            await assert_is_voter(cluster, member)
+            assert not is_marked(member)
+
+
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize(("age_seconds", "is_stopped"), [(GUARD_SECONDS - 600, True), (GUARD_SECONDS, False)])
+async def test_a_forced_cluster_guards_a_former_address_for_a_week(autojump_clock, age_seconds, is_stopped):
+    async with MemoryCluster(1) as cluster:
+        (founder,) = cluster.members
+        survivor = await cluster.add_member()
+        await write_witness(cluster)
+        await kill_all(cluster)
+        await force(survivor)
+        await survivor.stop()
+        survivor.wall_offset_seconds = age_seconds
+        await survivor.start()
+        founder.wipe()
+        await start_together([founder])
+        dials = cluster.network.dials
+        await trio.sleep(20)
+        assert is_marked(founder) == is_stopped
+        assert (cluster.network.dials > dials) == is_stopped
+
+
+# -- strangers
+
+
+@pytest.mark.slow
+async def test_both_members_log_that_they_cannot_meet(autojump_clock):
+    logs, twin_logs = Logs(), Logs()
+    async with logs.cluster(seed=1) as cluster, twin_logs.cluster(seed=2) as twin:
+        await cluster.members[0].kill()
+        with stale_name(cluster, peer_url(cluster.members[0]), twin.members[0]):
+            await trio.sleep(8)
+        assert len(logs.of(cluster.members[1], NOT_MET)) == 1
+        assert "does not reach it" in twin_logs.of(twin.members[0], NOT_MET)[0]["reason"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "settings", [{"initial_corrupt_check": True}, {"corrupt_check_interval_seconds": 2.0}], ids=str
+)
+async def test_the_hash_of_a_twin_is_no_sign_of_corruption(autojump_clock, settings):
+    async with MemoryCluster(3, seed=1, **settings) as cluster, MemoryCluster(3, seed=2) as twin:
+        moved, restarted, _ = cluster.members
+        await cluster.client.put("key", "production")
+        await twin.client.put("key", "staging")
+        await trio.sleep(1)
+        await restarted.stop()
+        with stale_name(cluster, peer_url(moved), twin.members[0]):
+            await restarted.start()
+            await moved.stop()
+            await trio.sleep(8)
+        await restarted.client.put("key", "no alarm")
+
+
+@pytest.mark.slow
+async def test_a_member_whose_own_name_has_just_been_corrected_is_no_copy_of_itself(autojump_clock, monkeypatch):
+    async with MemoryCluster(3, seed=1) as cluster, MemoryCluster(3, seed=2) as twin:
+        member, dial = cluster.members[0], cluster.network.dial
+        await write_witness(cluster)
+        await member.stop()
+        stale = [twin.network.dial]
+
+        async def dial_stale_once(name, url):
+            is_own = (name, url) == (member.name, peer_url(member))
+            return await (stale.pop() if is_own and stale else dial)(name, url)
+
+        monkeypatch.setattr(cluster.network, "dial", dial_stale_once)
+        await member.start()
+        await assert_is_voter(cluster, member)
+        assert not stale
+
+
+async def test_a_force_is_refused_by_its_own_cluster_even_if_that_cannot_call_back(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        await write_witness(cluster)
+        member, _ = await follower_of(cluster)
+        await member.stop()
+        for other in cluster.others(member):
+            cluster.network.block_dials(other.name, member.name)
+        configure(member, force_new_cluster=True)
+        assert "would create a second cluster" in await error_of(member)
+
+
+@pytest.mark.parametrize("path", [MEETING_PATH, STATEMENT_PATH])
+async def test_a_malformed_visit_is_rejected(autojump_clock, path):
+    async with MemoryCluster(1) as cluster:
+        url, dialer = peer_url(cluster.members[0]), cluster.network.host("laptop")
+        response = await send(dialer, "POST", url, path, (), b"\x80", connect_seconds=1)
+        assert (response.status, response.body[:17]) == (400, b"invalid statement")
+
+
+# -- beside 0.6.0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("upgraded", ["production", "staging"])
+async def test_a_stale_name_in_a_running_cluster_of_the_previous_release_marks_nobody(autojump_clock, upgraded):
+    """The name is in the cluster that runs 0.6.0, so the upgraded one can call back."""
+    releases = dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)
+    with running_releases(releases):
+        async with MemoryCluster(3, seed=1) as earlier:
+            releases.clear()
+            async with MemoryCluster(3, seed=2) as current:
+                await write((current if upgraded == "production" else earlier).members[0])
+                await earlier.members[0].kill()
+                with stale_name(earlier, peer_url(earlier.members[0]), current.members[0]):
+                    await trio.sleep(8)
+                assert [await is_serving(one) for one in (*earlier.members[1:], *current.members)] == [True] * 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("old", ["founder", "witnesses"])
+async def test_an_empty_founder_stops_whichever_side_runs_the_previous_release(autojump_clock, old):
+    with running_releases(dict.fromkeys(["m0"] if old == "founder" else ["m1", "m2"], BEFORE_MEETINGS)):
+        async with MemoryCluster(1) as cluster:
+            (founder,) = cluster.members
+            await cluster.add_member()
+            await cluster.add_member()
+            await write_witness(cluster)
+            await founder.kill()
+            founder.wipe()
+            assert LOST in await error_of(founder)
+            assert is_marked(founder)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mistake", ["evicted", "rolled back"])
+async def test_a_mark_of_the_previous_release_holds_until_a_force(autojump_clock, mistake):
+    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
+        async with MemoryCluster(3) as cluster:
+            member, leader = await follower_of(cluster)
+            older = copy_disk(member)
+            await write(leader)
+            await trio.sleep(5)
+            if mistake == "evicted":
+                await kill_all(cluster)
+                await force(leader)
+            else:
+                await member.kill()
+                set_disk(member, older)
+            await error_of(member)
+            await kill_all(cluster)
+            releases.clear()
+            reason = "was started with --force-new-cluster" if mistake == "evicted" else "missing acknowledged entries"
+            assert reason in await error_of(member)
+            await force(member)
+            await write(member)
+
+
+@pytest.mark.slow
+async def test_directories_that_the_previous_release_recorded_still_count(autojump_clock):
+    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
+        async with MemoryCluster(3) as cluster:
+            empty, *others = cluster.members
+            await write_witness(cluster)
+            recorded = empty.parts.machine.lineage.record.directories
+            await kill_all(cluster)
+            releases.clear()
+            empty.wipe()
+            await start_together([empty])
+            await start_together(others)
+            await trio.sleep(3)
+            assert LOST in str(failure_of(empty))
+            assert others[0].parts.machine.lineage.record.directories == recorded
+            await write(others[0])
+
+
+@pytest.mark.slow
+async def test_the_previous_release_reads_the_lineage_of_a_member_that_this_one_forced(autojump_clock):
+    with running_releases(releases := {}):
+        async with MemoryCluster(3) as cluster:
+            survivor, former, _ = cluster.members
+            await write_witness(cluster)
+            await kill_all(cluster)
+            await force(survivor)
+            await survivor.stop()
+            releases[survivor.name] = BEFORE_MEETINGS
+            await survivor.start()
+            assert "was started with --force-new-cluster" in await error_of(former)
+
+
+@pytest.mark.slow
+async def test_a_replacement_that_the_previous_release_began_is_completed(autojump_clock):
+    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
+        async with MemoryCluster(3, auto_replace=True) as cluster:
+            await write_witness(cluster)
+            await trio.sleep(6)
+            empty, leader = await follower_of(cluster)
+            former_id, urls = empty.id, [peer_url(empty)]
+            await empty.kill()
+            empty.wipe()
+            await trio.sleep(6)
+            cluster_id = (await leader.client.status()).header.cluster_id
+            dialer = cluster.network.host(empty.name)
+            client = ReplacementClient(dialer=dialer, cluster_id=cluster_id, peer_urls=urls, timeouts=DEFAULT_TIMEOUTS)
+            await client.call(peer_url(leader), m.MemberRemoveRequest(ID=former_id))  # leaves a vacancy
+            await cluster.wait_converged()
+            for member in cluster.running:
+                await member.stop()
+            releases.clear()
+            await start_together(cluster.others(empty))
+            await empty.start()
+            await assert_is_voter(cluster, empty)

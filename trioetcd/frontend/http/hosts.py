@@ -1,0 +1,73 @@
+"""Checks the Host header against `--host-whitelist`.
+
+This prevents DNS rebinding (CVE-2018-5702), in which a malicious web page calls the API by pointing its own host name
+at this machine. Requests over TLS are not checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, Protocol
+
+from trioetcd.frontend.http.handlers import Handler, InlineHandler
+from trioetcd.frontend.http.response_headers import TEXT, Cors
+from trioetcd.frontend.http.routes import Fixed
+from trioetcd.net.http11 import Request
+from trioetcd.util.host_names import to_dial, without_zone
+
+_UNRECOGNIZED: Final = """
+etcd received your request, but the Host header was unrecognized.
+
+To fix this, choose one of the following options:
+- Enable TLS, then any HTTPS request will be allowed.
+- Add the hostname you want to use to the whitelist in settings.
+  - e.g. etcd --host-whitelist "{host}"
+
+This requirement has been added to help prevent "DNS Rebinding" attacks (CVE-2018-5702).
+
+"""
+"""The same error page that etcd sends."""
+
+
+class Table(Protocol):
+    """Routes requests to handlers."""
+
+    def find(self, request: Request) -> Handler:
+        """Return the request's handler, which may send an error. Raises BadRequest for an invalid target."""
+        ...
+
+    def find_inline_handler(self, request: Request) -> InlineHandler | None:
+        """Return a handler that can start the request inline, if there is one."""
+        ...
+
+
+class HostGuard:
+    """Wraps a routing table and rejects unlisted hosts with 421 Misdirected Request."""
+
+    def __init__(self, table: Table, *, hosts: Collection[str]) -> None:
+        self._table = table
+        # As in etcd, the header must match exactly. Many clients send a host as they dial it, whatever they were given.
+        self._hosts = frozenset((*hosts, *(without_zone(to_dial(host)) for host in hosts)))
+
+    def find(self, request: Request) -> Handler:
+        host = _host_of(request)
+        if host in self._hosts:
+            return self._table.find(request)
+        return Fixed(Cors(()), 421, TEXT, _UNRECOGNIZED.format(host=host).encode())
+
+    def find_inline_handler(self, request: Request) -> InlineHandler | None:
+        return self._table.find_inline_handler(request) if _host_of(request) in self._hosts else None
+
+
+def guard_hosts(table: Table, hosts: Collection[str]) -> Table:
+    """Wrap the table in a `HostGuard`, unless all hosts are allowed."""
+    return table if "*" in hosts else HostGuard(table, hosts=hosts)
+
+
+def _host_of(request: Request) -> str:
+    """Strip the port from the Host header like Go's `net.SplitHostPort`. If that fails, return the header unchanged."""
+    authority = request.headers.get(b"host", b"").decode("latin-1")
+    host, colon, _ = authority.rpartition(":")
+    if host.startswith("[") and host.endswith("]"):
+        return host[1:-1]
+    return host if colon and ":" not in host else authority

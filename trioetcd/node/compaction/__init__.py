@@ -1,0 +1,1 @@
+"""Decides when to compact the key history, and removes it in slices."""

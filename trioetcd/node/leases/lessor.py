@@ -1,0 +1,324 @@
+"""Tracks lease deadlines on the leader and schedules revocations and checkpoints.
+
+Only the leader keeps deadlines. A new leader gives each lease its full or checkpointed TTL plus an election timeout,
+because keep-alives fail while there is no leader. They also wait until it has applied the entries of earlier terms, so
+its timers start only then. A lease therefore never expires early, and expirations decided by a former leader are
+ignored (`LeaseExpired.term`).
+
+A keep-alive only updates `Lease.expires_at`. When the old deadline comes due, the lease is rescheduled. This makes
+keep-alives O(1), and each lease is checked about once per TTL.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from math import ceil
+from typing import Final, NamedTuple
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.node.leadership import Leadership
+from trioetcd.storage.leases import Lease, LeaseListener, Leases
+from trioetcd.storage.machine import StateMachine
+from trioetcd.util import gc_tuning as garbage
+
+REVOKE_RATE: Final = 1000
+"""Maximum revocations per second, as in etcd, so that mass expiry does not starve other requests."""
+
+RETRY_SECONDS: Final = 3.0
+"""Delay before retrying the revocation of an expired lease."""
+
+_SPREAD_RATE: Final = 3 * REVOKE_RATE // 4
+_STALE_ENTRIES_MAX: Final = 1024
+_BUCKET_SECONDS: Final = 1 / 64
+_SCAN_MAX: Final = 10_000  # about 10 ms
+
+
+class _Schedule:
+    """Leases grouped into time buckets. This costs 8 bytes per lease, whereas a heap would need an object for each."""
+
+    def __init__(self) -> None:
+        self._buckets: dict[int, list[Lease]] = {}
+        self._order: list[int] = []  # a heap of the keys of `_buckets`
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def add(self, at: float, lease: Lease) -> None:
+        """Schedule a lease for time `at`, rounded up to the next bucket."""
+        bucket = ceil(at / _BUCKET_SECONDS)
+        leases = self._buckets.get(bucket)
+        if leases is None:
+            leases = self._buckets[bucket] = []
+            heapq.heappush(self._order, bucket)
+        leases.append(lease)
+        self._count += 1
+
+    def take(self, now: float) -> Iterator[Lease]:
+        """Yield a bounded number of due leases, leaving the rest for the next call."""
+        for _ in range(_SCAN_MAX):
+            while self._order and not self._buckets[self._order[0]]:
+                del self._buckets[heapq.heappop(self._order)]
+            if not self._order or self._order[0] * _BUCKET_SECONDS > now:
+                return
+            self._count -= 1
+            yield self._buckets[self._order[0]].pop()
+
+    def keep(self, wanted: Callable[[Lease], bool]) -> None:
+        """Remove the leases for which `wanted` returns False, and the buckets that this leaves empty."""
+        self._buckets = {
+            bucket: kept for bucket, leases in self._buckets.items() if (kept := [*filter(wanted, leases)])
+        }
+        self._order = sorted(self._buckets)
+        self._count = sum(map(len, self._buckets.values()))
+
+
+class LessorStatus(NamedTuple):
+    """The current number of leases, and event totals since startup."""
+
+    leases: int
+    granted: int
+    renewed: int
+    revoked: int
+    expired: int
+
+
+class Lessor(LeaseListener):
+    """Tracks lease deadlines, in seconds on `clock`, while this member is the leader.
+
+    Leadership changes are detected lazily, whenever `term` is read.
+    """
+
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        leadership: Leadership,
+        clock: Callable[[], float],
+        extension_seconds: float,
+        checkpoint_interval_seconds: float | None,
+    ) -> None:
+        self._machine = machine
+        self._leadership = leadership
+        self._clock = clock
+        self._extension_seconds = extension_seconds
+        self._checkpoint_interval_seconds = checkpoint_interval_seconds
+        self._term: int | None = None  # the term that the schedules belong to; None unless leader
+        self._leases = machine.leases
+        self._expiries = _Schedule()
+        self._checkpoints = _Schedule()
+        self._to_checkpoint: set[int] = set()  # IDs of the leases in `_checkpoints`
+        self._checkpointed: set[int] = set()
+        self._clearing: Counter[int] = Counter()
+        self._gone: dict[int, trio.Event] = {}
+        self._granted = self._renewed = self._revoked = self._expired = 0
+        machine.leases.set_listener(self)
+
+    # -- leadership
+
+    @property
+    def term(self) -> int | None:
+        """The current term if this member believes it is the leader and has applied an entry of that term, or None.
+
+        Always None on a standby, which starts its timers when it is promoted.
+        """
+        leadership, machine = self._leadership, self._machine
+        if not leadership.is_leader or machine.applied.term != leadership.term or machine.standby.active:
+            if self._term is not None:
+                self._demote()
+        elif self._term != leadership.term or self._leases is not machine.leases:
+            self._promote(leadership.term)
+        return self._term
+
+    def _demote(self) -> None:
+        self._term = None
+        self._expiries = _Schedule()
+        self._checkpoints = _Schedule()
+        self._to_checkpoint = set()
+        self._checkpointed = set()
+        self._clearing = Counter()
+        for event in self._gone.values():
+            event.set()
+        self._gone.clear()
+
+    def _promote(self, term: int) -> None:
+        """Start tracking deadlines as the leader of `term`."""
+        self._demote()
+        leases = self._machine.leases
+        with garbage.paused_if_settled():  # garbage collection would dominate the time to schedule many leases
+            self._start_all(leases, self._clock())
+        self._term, self._leases = term, leases
+
+    def _start_all(self, leases: Leases, now: float) -> None:
+        begin = now + self._extension_seconds
+        for lease in leases.all.values():
+            lease.expires_at = begin + _left_seconds(lease)
+        if len(leases) > REVOKE_RATE:
+            _spread(sorted(leases.all.values(), key=_expiry))
+        for lease in leases.all.values():
+            self._expiries.add(lease.expires_at, lease)
+            self._plan_checkpoint(lease, now)
+        self._checkpointed = {lease.id for lease in leases.all.values() if lease.remaining_ttl_seconds > 0}
+
+    # -- apply callbacks
+
+    def note_granted(self, lease: Lease) -> None:
+        self._granted += 1
+        self._machine.durations.lease_ttl.observe(lease.ttl_seconds)
+        if self.term is not None and not lease.expires_at:  # reading `term` may have just scheduled the lease
+            now = self._clock()
+            lease.expires_at = now + lease.ttl_seconds
+            self._expiries.add(lease.expires_at, lease)
+            self._plan_checkpoint(lease, now)
+
+    def note_revoked(self, lease: Lease) -> None:
+        self._revoked += 1
+        self._to_checkpoint.discard(lease.id)
+        self._checkpointed.discard(lease.id)
+        if (event := self._gone.pop(lease.id, None)) is not None:
+            event.set()
+        many = 2 * len(self._leases) + _STALE_ENTRIES_MAX
+        for schedule in (self._expiries, self._checkpoints):
+            if len(schedule) > many:
+                schedule.keep(self._is_current)
+
+    def _is_current(self, lease: Lease) -> bool:
+        """Return whether this lease still exists. Compares by identity, because IDs can be reused."""
+        return self._leases.find(lease.id) is lease
+
+    # -- keeping alive
+
+    def find(self, lease_id: int) -> Lease | None:
+        """Return a lease, or None if it does not exist or this member is not the leader."""
+        return self._leases.find(lease_id) if self.term is not None else None
+
+    def is_expired(self, lease: Lease) -> bool:
+        """True if the lease has expired: it is about to be revoked and cannot be renewed."""
+        return lease.expires_at <= self._clock()
+
+    def is_checkpointed(self, lease: Lease) -> bool:
+        """True if the log may contain a checkpoint of the lease's TTL, which a keep-alive must clear first."""
+        return lease.id in self._checkpointed
+
+    @contextmanager
+    def clearing(self, lease: Lease) -> Iterator[None]:
+        """Suspend a lease's checkpoints while the caller clears its stored remaining TTL."""
+        clearing, checkpointed = self._clearing, self._checkpointed  # a term change replaces these
+        clearing[lease.id] += 1
+        try:
+            yield
+        finally:
+            clearing[lease.id] -= 1
+            if not clearing[lease.id]:
+                del clearing[lease.id]
+        checkpointed.discard(lease.id)
+
+    def renew(self, lease: Lease) -> int:
+        """Reset an unexpired lease to its full TTL, and return the TTL."""
+        now = self._clock()
+        lease.expires_at = now + lease.ttl_seconds
+        self._plan_checkpoint(lease, now)
+        self._renewed += 1
+        return lease.ttl_seconds
+
+    def remaining_seconds(self, lease: Lease) -> float:
+        """Return the remaining time, capped at the granted TTL to hide a new leader's extension."""
+        return max(0.0, min(lease.expires_at - self._clock(), float(lease.ttl_seconds)))
+
+    async def wait_gone(self, lease: Lease) -> None:
+        """Wait until the lease is revoked or this member loses leadership."""
+        await self._gone.setdefault(lease.id, trio.Event()).wait()
+
+    def lease_ids(self) -> list[int]:
+        """Return all lease IDs, ordered by expiry on the leader and by grant on other members."""
+        if self.term is None:
+            return list(self._machine.leases.all)
+        return [lease.id for lease in sorted(self._leases.all.values(), key=_expiry)]
+
+    def lease_count(self) -> int:
+        return len(self._machine.leases.all)
+
+    def key_count(self, lease_id: int) -> int:
+        """Number of keys attached to a lease, on any member."""
+        lease = self._machine.leases.find(lease_id)
+        return 0 if lease is None else len(lease.keys)
+
+    # -- expiry and checkpoints
+
+    def take_expired(self, limit: int) -> list[Lease]:
+        """Return expired leases to revoke. A lease that still exists after `RETRY_SECONDS` is returned again."""
+        due: list[Lease] = []
+        if self.term is None:
+            return due
+        now = self._clock()
+        for lease in self._expiries.take(now):
+            if not self._is_current(lease):
+                continue
+            if lease.expires_at > now:
+                self._expiries.add(lease.expires_at, lease)
+                continue
+            self._expiries.add(now + RETRY_SECONDS, lease)
+            due.append(lease)
+            if len(due) == limit:
+                break
+        return due
+
+    def count_expired(self) -> None:
+        self._expired += 1
+
+    def take_checkpoints(self, limit: int) -> list[m.LeaseCheckpoint]:
+        """Return the checkpoints that are due to be proposed in the current term."""
+        taken: list[m.LeaseCheckpoint] = []
+        if self.term is None or self._checkpoint_interval_seconds is None:
+            return taken
+        now = self._clock()
+        for lease in self._checkpoints.take(now):
+            if not self._is_current(lease):
+                continue
+            self._to_checkpoint.discard(lease.id)
+            # Rounded up: a checkpoint may never shorten a lease.
+            remaining = ceil(lease.expires_at - now)
+            if 0 < remaining < lease.ttl_seconds and not self._clearing[lease.id]:
+                self._checkpointed.add(lease.id)
+                taken.append(m.LeaseCheckpoint(ID=lease.id, remaining_TTL=remaining))
+            self._plan_checkpoint(lease, now)
+            if len(taken) == limit:
+                break
+        return taken
+
+    def _plan_checkpoint(self, lease: Lease, now: float) -> None:
+        """Schedule a checkpoint unless the lease expires first."""
+        interval = self._checkpoint_interval_seconds
+        if interval is not None and lease.id not in self._to_checkpoint and lease.expires_at - now > interval:
+            self._to_checkpoint.add(lease.id)
+            self._checkpoints.add(now + interval - _BUCKET_SECONDS, lease)  # offsets the bucket rounding
+
+    def status(self) -> LessorStatus:
+        return LessorStatus(
+            leases=len(self._machine.leases),
+            granted=self._granted,
+            renewed=self._renewed,
+            revoked=self._revoked,
+            expired=self._expired,
+        )
+
+
+def _left_seconds(lease: Lease) -> int:
+    return lease.remaining_ttl_seconds or lease.ttl_seconds
+
+
+def _expiry(lease: Lease) -> float:
+    return lease.expires_at
+
+
+def _spread(leases: list[Lease]) -> None:
+    """Postpone deadlines as needed so that leases do not expire faster than they can be revoked."""
+    free_at = 0.0
+    for lease in leases:
+        lease.expires_at = free_at = max(lease.expires_at, free_at)
+        free_at += 1 / _SPREAD_RATE

@@ -1,0 +1,1 @@
+"""Counts each call for its client, and enforces `--client-limits-file`."""

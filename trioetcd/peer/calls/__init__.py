@@ -1,0 +1,1 @@
+"""Requests between members that are not Raft messages."""

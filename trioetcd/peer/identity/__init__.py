@@ -1,0 +1,1 @@
+"""Exchanges the statements that `node/identity/` judges."""

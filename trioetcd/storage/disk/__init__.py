@@ -1,0 +1,1 @@
+"""The file system interface, and the system calls behind it."""

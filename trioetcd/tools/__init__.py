@@ -1,0 +1,1 @@
+"""Programs that run outside the members. No member imports them."""

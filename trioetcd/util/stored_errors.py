@@ -1,0 +1,20 @@
+"""Keeps stored exceptions out of reference cycles, which a process may not collect for days (`util/gc_tuning.py`).
+
+A raised exception refers to every frame that it passed, and to their callers. If one of those frames can reach the
+exception, as in `raise self.error`, the cycle keeps all their variables alive: a request, or a whole connection. So
+delete such a reference when its owner is finished. Where the owner has no such moment, store a copy and raise copies.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+_Error = TypeVar("_Error", bound=Exception)
+
+
+def detached(error: _Error) -> _Error:
+    """Copy one of our own exceptions with its attributes, but without its traceback, cause and context."""
+    copy = type(error).__new__(type(error))
+    copy.args = error.args
+    vars(copy).update(vars(error))
+    return copy
