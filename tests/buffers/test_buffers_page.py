@@ -6,10 +6,9 @@ import re
 
 import pytest
 
-from tests.buffers.rows import BOUNDED_BY_OTHER_ROWS, PIECE, ROWS, WATCH_SHARE
+from tests.buffers.rows import BOUNDED_BY_OTHER_ROWS, MEMBER_PACKAGES, PIECE, ROWS, WATCH_SHARE
 from tests.harness.servers import REPOSITORY
 
-MEMBER_PACKAGES = "api assembly scheduling frontend log metrics net node peer production raft storage"
 QUEUE = re.compile(r"\b(deque|open_memory_channel|FairQueue|SimpleQueue|Queue)(\[[^=\n]*\])?\(")
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20}
 
@@ -26,7 +25,7 @@ def test_the_page_has_the_limits_of_the_source() -> None:
 
 def test_every_module_that_creates_a_queue_is_listed() -> None:
     package = REPOSITORY / "trioetcd"
-    files = [file for name in MEMBER_PACKAGES.split() for file in (package / name).rglob("*.py")]
+    files = [file for name in MEMBER_PACKAGES for file in (package / name).rglob("*.py")]
     found = {file.relative_to(package).as_posix() for file in files if QUEUE.search(file.read_text())}
     assert found == {module for row in ROWS.values() for module in row.modules} | set(BOUNDED_BY_OTHER_ROWS)
 

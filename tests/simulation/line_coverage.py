@@ -1,4 +1,4 @@
-"""Run the simulator with its usual options, and report the lines that it executed in the core packages."""
+"""Run the simulator with its usual options, and report the lines that it executed in the critical packages."""
 # ruff: noqa: T201
 
 from __future__ import annotations
@@ -7,7 +7,7 @@ import sys
 
 import coverage
 
-PACKAGES = ("trioetcd/raft", "trioetcd/node/consensus", "trioetcd/storage/mvcc")
+PACKAGES = ("trioetcd/raft", "trioetcd/node/consensus", "trioetcd/node/leases", "trioetcd/storage/mvcc")
 PERCENT_MIN = 90
 
 
