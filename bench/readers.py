@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import trio
 
 from bench.measure import BenchError
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import aio, blocking
 
 CALLERS = 64
@@ -88,7 +88,7 @@ async def read_aetcd(job: Job) -> None:
 
 
 READERS: dict[str, Callable[[Job], None]] = {
-    "Trio": lambda job: trio.run(read_async, core.connect, job),
+    "Trio": lambda job: trio.run(read_async, trio_api.connect, job),
     "asyncio": lambda job: asyncio.run(read_async(aio.connect, job)),
     "blocking": read_blocking,
     "aetcd": lambda job: asyncio.run(read_aetcd(job)),
@@ -142,7 +142,7 @@ def run(name: str, job: Job, *, is_live: bool = False, python: Sequence[str] = (
 
 
 async def next_revision(job: Job) -> int:
-    async with core.connect(job.endpoints) as client:
+    async with trio_api.connect(job.endpoints) as client:
         header = (await client.get(job.prefix)).header
     assert header is not None
     return header.revision + 1
@@ -151,8 +151,8 @@ async def next_revision(job: Job) -> int:
 async def store(job: Job) -> int:
     """Write the keys in transactions of 100, and return the revision of the first."""
     revision = await next_revision(job)
-    puts = [core.put_op(job.prefix + b"%08d" % number, b"v" * 100) for number in range(job.items)]
-    async with core.connect(job.endpoints) as client:
+    puts = [trio_api.put_op(job.prefix + b"%08d" % number, b"v" * 100) for number in range(job.items)]
+    async with trio_api.connect(job.endpoints) as client:
         for start in range(0, len(puts), 100):
             await client.txn(success=puts[start : start + 100])
     return revision
@@ -161,11 +161,11 @@ async def store(job: Job) -> int:
 async def _put_concurrently(job: Job) -> None:
     numbers = iter(range(job.items))
 
-    async def put(client: core.Client) -> None:
+    async def put(client: trio_api.Client) -> None:
         for number in numbers:
             await client.put(job.prefix + b"%08d" % number, b"v" * 100)
 
-    async with core.connect(job.endpoints) as client, trio.open_nursery() as nursery:
+    async with trio_api.connect(job.endpoints) as client, trio.open_nursery() as nursery:
         for _ in range(CALLERS):
             nursery.start_soon(put, client)
 

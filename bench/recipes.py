@@ -18,7 +18,7 @@ from bench.tables import table
 from trioetcd.api import messages as m
 from trioetcd.client import Client, connect, put_op
 from trioetcd.client.client import open_channel
-from trioetcd.client.core.namespace import Namespace
+from trioetcd.client.operations.namespace import Namespace
 
 WORKERS: Final = (1, 8, 32)
 SIZES: Final = (300, 20_000)

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import aio_runner, blocking_runner, facade
 
 CLASSES: Final = {
@@ -79,11 +79,11 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar, overload
 
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.api import messages as m
 from trioetcd.client import Claim, LeaseId, OpenStream, Pair, Text, Tls, Value, facade, {module}_runner
 from trioetcd.client.{module}_runner import Items, Loss, Runner
-from trioetcd.client.core.values import P, V
+from trioetcd.client.operations.values import P, V
 from trioetcd.client.misuse import needs_with
 from trioetcd.client.thread import Handle
 from trioetcd.client.transport.link import Transport
@@ -150,25 +150,25 @@ def generate(module: str) -> str:
 
 
 def path_of(module: str) -> Path:
-    return Path(core.__file__).with_name(f"{module}.py")
+    return Path(trio_api.__file__).with_name(f"{module}.py")
 
 
 def _connect(module: str) -> str:
-    node = _parse(core.connect)
+    node = _parse(trio_api.connect)
     returns = "AbstractAsyncContextManager[Client]" if module == "aio" else "Client"
-    body = f"return {module}_runner.open_client(partial(core.connect, {_arguments(node)}), Client)"
+    body = f"return {module}_runner.open_client(partial(trio_api.connect, {_arguments(node)}), Client)"
     start = "@needs_with\ndef connect" if module == "aio" else "def connect"
     return f"{start}({ast.unparse(node.args)}) -> {returns}:\n{_docstring(ast.get_docstring(node), 1)}\n    {body}"
 
 
 def _class(module: str, name: str) -> Iterator[str]:
-    cls = getattr(core, name)
+    cls = getattr(trio_api, name)
     members = dict(_members(cls))
     runner = {"aio": aio_runner, "blocking": blocking_runner}[module]
     base: Any = facade.Facade
     if name == "Leadership":  # usable wherever a lock is expected
         base, written = facade.LockBase, "Lock"
-        members = {key: node for key, node in members.items() if key not in dict(_members(core.Lock))}
+        members = {key: node for key, node in members.items() if key not in dict(_members(trio_api.Lock))}
     elif hasattr(runner, f"{name}Base"):
         base, written = getattr(runner, f"{name}Base"), f"{module}_runner.{name}Base{'[V]' * (name in GENERIC)}"
     elif hasattr(facade, f"{name}Base"):
@@ -176,11 +176,11 @@ def _class(module: str, name: str) -> Iterator[str]:
     elif "__anext__" in members:
         written = f"Items[{ast.unparse(members['__anext__'].returns)}]"
     else:
-        written = f"facade.Facade[Runner, core.{name}]"
+        written = f"facade.Facade[Runner, trio_api.{name}]"
     note = base.__doc__ if base.__name__ == f"{name}Base" else None
     yield f"class {name}({written}):\n" + _docstring("\n\n".join(filter(None, [inspect.getdoc(cls), note])), 1)
     if "__anext__" in members or written == "Lock":  # narrows the types of the base class
-        inner = f"core.{name}{'[P]' * (name == 'Scan')}"
+        inner = f"trio_api.{name}{'[P]' * (name == 'Scan')}"
         yield f"    _inner: {inner}" + ("" if written == "Lock" else f"\n    _handle: Handle[{inner}]")
     if name in SURVIVE_FORK:
         yield "    _survives_fork = True"

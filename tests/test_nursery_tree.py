@@ -23,7 +23,7 @@ LEVELS = (
     ("clients", ("ClientListener.run",)),
     ("background", ("WatchCatchUp.run", "Compactor.run", "Purge.run", "VersionMonitor.run")),
     ("peers", ("PeerServer.run", "Transport.run")),
-    ("core", ("RaftDriver.run", "Applier.run", "_Tree._tick")),
+    ("consensus", ("RaftDriver.run", "Applier.run", "_Tree._tick")),
 )
 
 
@@ -187,7 +187,13 @@ async def test_the_debug_tasks_endpoint_names_the_nursery_of_each_task(autojump_
         lines = json_text.loads(await debug_tasks(cluster, cluster.members[0], "?json"))
         for level, names in LEVELS:
             assert {line["nursery"] for line in lines if line["name"].endswith(names)} == {level}
-        assert [*dict.fromkeys(line["nursery"] for line in lines)] == ["", "core", "peers", "background", "clients"]
+        assert [*dict.fromkeys(line["nursery"] for line in lines)] == [
+            "",
+            "consensus",
+            "peers",
+            "background",
+            "clients",
+        ]
 
 
 async def test_the_debug_tasks_endpoint_shows_what_each_task_awaits_and_for_how_long(autojump_clock: MockClock) -> None:

@@ -23,7 +23,7 @@ from trioetcd.assembly.member import make_hash_fetcher
 from trioetcd.config import MemberConfig, StartRefused, with_service_stop
 from trioetcd.node.auth.founding import load_password
 from trioetcd.node.environment import Environment
-from trioetcd.node.identity.standing import Yielded
+from trioetcd.node.identity.standing import MustStop
 from trioetcd.node.identity.statement import Statement
 from trioetcd.node.maintenance.corruption import refuse_corrupt_start
 from trioetcd.node.startup.decision import Action, Decision, Refusal, Replacing
@@ -81,8 +81,8 @@ def handling_late_refusals(
     except* LogLost as group:
         directory.mark(str(first_error(group)), last_index())
         raise
-    except* Yielded as group:
-        verdict = cast("Yielded", first_error(group)).stop
+    except* MustStop as group:
+        verdict = cast("MustStop", first_error(group)).stop
         if verdict.is_proven:
             directory.mark(verdict.reason, last_index())
         if config.auto_replace and verdict.has_lost_directory and _is_unused(recovered) and peer_urls_to_query(config):

@@ -83,7 +83,7 @@ def test_serve_sets_an_owner_only_umask() -> None:
     [
         StartRefused("the directory is foreign"),
         ConfigError("the directory is foreign"),
-        ExceptionGroup("tree", [ExceptionGroup("core", [StartRefused("the directory is foreign")])]),
+        ExceptionGroup("tree", [ExceptionGroup("consensus", [StartRefused("the directory is foreign")])]),
     ],
 )
 def test_a_known_startup_failure_prints_a_one_line_error(failure: Exception, capfd: pytest.CaptureFixture[str]) -> None:

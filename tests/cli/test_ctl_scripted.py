@@ -47,7 +47,7 @@ def test_lease_keep_alive_retries_during_an_outage_until_the_lease_expires(
             raise etcd.Unavailable(Code.UNAVAILABLE, "nobody is there")
         return m.LeaseKeepAliveResponse(ID=lease, TTL=ttl)
 
-    monkeypatch.setattr("trioetcd.client.core.lease.keep_alive", answer)
+    monkeypatch.setattr("trioetcd.client.operations.lease.keep_alive", answer)
     found = run("lease", "keep-alive", "1f")
     assert found.exit_code == 0, found.output
     renewals = 2 if answers_again else 1

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import trio
 
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import aio, blocking
 from trioetcd.client.facade import Facade
 
@@ -26,7 +26,7 @@ SETTLE_SECONDS = 0.05
 
 
 class Trio:
-    connect = staticmethod(core.connect)
+    connect = staticmethod(trio_api.connect)
 
     def run(self, test: Test) -> None:
         trio.run(test)

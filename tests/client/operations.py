@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
 from scripts import wrappers
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.api import messages as m
 from trioetcd.client import Compacted, LeaseNotFound, put_op
 
@@ -40,7 +40,7 @@ def waiting_operations() -> set[str]:
     waiting = {
         f"{owner}.{name}"
         for owner, internal in wrappers.CLASSES.items()
-        for name, function in inspect.getmembers(getattr(core, owner), inspect.isfunction)
+        for name, function in inspect.getmembers(getattr(trio_api, owner), inspect.isfunction)
         if name not in internal and (name == "__anext__" or not name.startswith("_")) and can_wait(function)
     }
     waiting.remove("Transaction.get")  # a part of `Client.transact`

@@ -146,7 +146,7 @@ async def test_a_watch_logs_in_again_if_its_expired_token_is_reported_as_a_denia
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     denial = error_of_reason(ErrorKind.PERMISSION_DENIED.message)
-    monkeypatch.setattr("trioetcd.client.core.watch.error_of_reason", lambda _: denial)  # as in etcd 3.5.1
+    monkeypatch.setattr("trioetcd.client.operations.watch.error_of_reason", lambda _: denial)  # as in etcd 3.5.1
     async with MemoryCluster(1, auth_token_ttl_seconds=2, bcrypt_cost=4) as cluster, alice(cluster) as client:
         await set_up(cluster.members[0])
         await client.put("a", "1")

@@ -18,7 +18,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError, ProtocolError, Unavailable, connect
 from trioetcd.client.blocks import background
-from trioetcd.client.core.lease import keep_existing
+from trioetcd.client.operations.lease import keep_existing
 from trioetcd.client.transport import NoGrpc
 from trioetcd.net.sockets.resolver import addresses_of
 from trioetcd.net.tls.reasons import TlsFailure

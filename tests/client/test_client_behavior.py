@@ -13,7 +13,7 @@ from contextlib import suppress
 import pytest
 
 from tests.client.flavors import Flavor, for_each_client
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import LeaseLost, delete_op, put_op
 from trioetcd.client.thread import real_seconds
 from trioetcd.testing.server import MemoryServer
@@ -139,7 +139,7 @@ async def test_writes_skip_an_endpoint_that_closes_every_new_connection(
         cluster.leader()
         async with flavor.connect(cluster.endpoints, transport=wire) as new:
             await new.put("k", "new")
-        with suppress(core.Unavailable):  # one write may use the connection before its closing is noticed
+        with suppress(trio_api.Unavailable):  # one write may use the connection before its closing is noticed
             await connected.put("k", "perhaps")
         await connected.put("k", "after")
         assert await connected.get_value("k") == b"after"
@@ -218,7 +218,7 @@ async def test_a_watch_raises_a_compacted_error_when_the_cluster_revision_goes_b
             await client.put("k/old", "1")
         async with client.watch("k/", prefix=True) as watch:
             replace_cluster(etcd)
-            with pytest.raises(core.Compacted, match="went back from revision 6 to 2"):
+            with pytest.raises(trio_api.Compacted, match="went back from revision 6 to 2"):
                 await anext(watch)
 
 
@@ -232,7 +232,7 @@ def test_losing_a_lease_does_not_interrupt_calls_in_other_threads(etcd: MemorySe
         assert client.get_value("k") == b"v"
 
 
-@pytest.mark.parametrize("error", [LeaseLost("gone"), core.Compacted(core.errors.Code.OUT_OF_RANGE, "old", 7)])
+@pytest.mark.parametrize("error", [LeaseLost("gone"), trio_api.Compacted(trio_api.errors.Code.OUT_OF_RANGE, "old", 7)])
 def test_client_errors_can_be_pickled_between_processes(error: Exception) -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))

@@ -11,8 +11,8 @@ from tests.client.fake_cluster import Call, cluster_of
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
-from trioetcd.client.core.snapshot import Snapshot, open_snapshot
 from trioetcd.client.errors import error_of
+from trioetcd.client.operations.snapshot import Snapshot, open_snapshot
 from trioetcd.client.transport import ServerGone, Untouched
 
 pytestmark = pytest.mark.usefixtures("transport")

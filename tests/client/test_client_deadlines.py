@@ -207,7 +207,7 @@ async def test_a_lease_is_kept_while_each_renewal_takes_a_quarter_of_its_ttl(aut
         await trio.sleep(2.5)
         return response
 
-    monkeypatch.setattr("trioetcd.client.core.lease.keep_alive", slow)
+    monkeypatch.setattr("trioetcd.client.operations.lease.keep_alive", slow)
     async with VirtualEtcd(size).running() as etcd, etcd.connect() as client, client.lease(10) as lease:
         await trio.sleep(60)
         assert not lease.is_lost
@@ -223,7 +223,7 @@ async def test_a_lease_that_was_seen_as_lost_stays_lost(autojump_clock, monkeypa
         return response
 
     seen = []
-    monkeypatch.setattr("trioetcd.client.core.lease.keep_alive", paused)
+    monkeypatch.setattr("trioetcd.client.operations.lease.keep_alive", paused)
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         with pytest.raises(LeaseLost):
             async with client.lease(10) as lease:

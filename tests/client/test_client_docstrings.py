@@ -14,11 +14,11 @@ import pytest
 
 from scripts import wrappers
 from tests.client.flavors import FLAVORS, PATIENCE_SECONDS
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import aio, blocking
 from trioetcd.testing.server import MemoryServer
 
-PACKAGE = Path(core.__file__).parent
+PACKAGE = Path(trio_api.__file__).parent
 FENCED = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 INDENTED = re.compile(r"\n\n((?: {4}.*\n|\n(?= {4}))+)")
 IS_CODE = re.compile(r"\b(client|txn)\.\w+\(|\bconnect\(")
@@ -50,7 +50,7 @@ def public_functions(module):
                     yield method
 
 
-@pytest.mark.parametrize("module", [core, aio, blocking], ids=list(FLAVORS))
+@pytest.mark.parametrize("module", [trio_api, aio, blocking], ids=list(FLAVORS))
 def test_every_option_is_explained(module):
     missing = [
         f"{function.__qualname__}({name})"
@@ -76,7 +76,7 @@ def test_no_example_has_lost_its_indentation():
 @pytest.mark.slow
 @pytest.mark.parametrize(("file", "code"), [*examples()])
 def test_an_example_runs(file, code):
-    kind, module = MODULES.get(file, ("trio", core))
+    kind, module = MODULES.get(file, ("trio", trio_api))
 
     def use(*values):
         raise Done
@@ -87,7 +87,7 @@ def test_an_example_runs(file, code):
     async def main():
         async with FLAVORS[kind].connect(etcd.endpoints) as client, client.mirror("config/", prefix=True) as config:
             act = use if kind == "blocking" else use_async
-            names = vars(core) | vars(module) | {"send": act, "serve": act, "file": SimpleNamespace(write=act)}
+            names = vars(trio_api) | vars(module) | {"send": act, "serve": act, "file": SimpleNamespace(write=act)}
             names |= {"client": getattr(client, "target", client), "config": getattr(config, "target", config)}
             if kind == "blocking":
                 names["client"] = names["client"].within(PATIENCE_SECONDS)
@@ -115,7 +115,7 @@ def test_an_example_runs(file, code):
 
 def run_blocking(method, client):
     code = INDENTED.findall(inspect.getdoc(method))[0]
-    exec(textwrap.dedent(code), vars(core) | vars(blocking) | {"client": client})
+    exec(textwrap.dedent(code), vars(trio_api) | vars(blocking) | {"client": client})
 
 
 @pytest.mark.slow
@@ -123,7 +123,7 @@ def test_the_example_of_transact_can_be_repeated_after_a_lost_response(etcd):
     with etcd.connect() as client:
         client.put("from", "value")
         etcd.lose_response()
-        with pytest.raises(core.Unavailable):
+        with pytest.raises(trio_api.Unavailable):
             run_blocking(blocking.Client.transact, client)
         run_blocking(blocking.Client.transact, client)
         assert (client.get_value("from"), client.get_value("to")) == (None, b"value")

@@ -75,8 +75,8 @@ def test_each_client_needs_only_read_permission(tmp_path, kind):
 
 async def test_etcd_over_json_is_refused_instead_of_awaited_forever(tmp_path, monkeypatch):
     """Etcd drops the only progress request unless the replay wins a race. An empty request removes that chance."""
-    monkeypatch.setattr("trioetcd.client.core.history._SILENCE_SECONDS", 0.3)
-    monkeypatch.setattr("trioetcd.client.core.watch._PROGRESS_REQUEST", m.WatchRequest())
+    monkeypatch.setattr("trioetcd.client.operations.history._SILENCE_SECONDS", 0.3)
+    monkeypatch.setattr("trioetcd.client.operations.watch._PROGRESS_REQUEST", m.WatchRequest())
     with running(server := lone_member("newest-etcd", tmp_path)):
         async with connect(server.client_url, transport="json", retry_seconds=math.inf) as client:
             await client.put("other")

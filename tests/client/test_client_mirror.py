@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
-from trioetcd.client.core.scan import Scan
+from trioetcd.client.operations.scan import Scan
 from trioetcd.client.recipes.mirror import Follower, Mirror
 from trioetcd.testing.cluster import MemoryCluster
 

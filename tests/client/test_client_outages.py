@@ -16,7 +16,7 @@ import trio
 
 from tests.client.flavors import FLAVORS, for_each_client
 from trioetcd.client import blocks, log
-from trioetcd.client.core import lease
+from trioetcd.client.operations import lease
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
 from trioetcd.testing.server import MemoryServer

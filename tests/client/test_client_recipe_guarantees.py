@@ -16,7 +16,7 @@ from trio.testing import MockClock
 
 from tests.client.flavors import FLAVORS, Flavor, for_each_client
 from tests.harness.servers import lone_member, running
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.api import messages as m
 from trioetcd.client import LeaseLost, aio, blocking, put_op
 from trioetcd.testing.server import MemoryServer
@@ -53,7 +53,7 @@ def add_app_user(root: blocking.Client, access: m.PermissionType) -> None:
 
 
 def audit_with_trio(endpoints: list[str]) -> list[bytes]:
-    async def audit(txn: core.Transaction) -> list[bytes]:
+    async def audit(txn: trio_api.Transaction) -> list[bytes]:
         async def read(key: str) -> None:
             values.append(await txn.get(key))
 
@@ -64,7 +64,7 @@ def audit_with_trio(endpoints: list[str]) -> list[bytes]:
         return values
 
     async def main() -> list[bytes]:
-        async with core.connect(endpoints) as client:
+        async with trio_api.connect(endpoints) as client:
             return await client.transact(audit)
 
     return trio.run(main)
@@ -94,10 +94,10 @@ def audit_with_threads(endpoints: list[str]) -> list[bytes]:
 def test_concurrent_reads_inside_an_stm_transaction_see_the_same_revision(
     etcd: MemoryServer, monkeypatch: pytest.MonkeyPatch, audit: Callable[[list[str]], list[bytes]], compacts: bool
 ) -> None:
-    get = core.Client.get
+    get = trio_api.Client.get
     started, changed = [], trio.Event()
 
-    async def get_around_a_write(client: core.Client, key: bytes, **options: Any) -> m.RangeResponse:
+    async def get_around_a_write(client: trio_api.Client, key: bytes, **options: Any) -> m.RangeResponse:
         """Change both keys after the first read, before any other read is sent."""
         started.append(key)
         if len(started) > 1:
@@ -113,7 +113,7 @@ def test_concurrent_reads_inside_an_stm_transaction_see_the_same_revision(
 
     with etcd.connect() as client:
         client.txn(success=[put_op("a", "old"), put_op("b", "old")])
-    monkeypatch.setattr(core.Client, "get", get_around_a_write)
+    monkeypatch.setattr(trio_api.Client, "get", get_around_a_write)
     assert audit(etcd.endpoints) == [b"new" if compacts else b"old"] * 2
 
 
@@ -160,7 +160,7 @@ async def test_a_queue_needs_permission_only_for_its_own_prefix(flavor: Flavor) 
                     assert await queue.get() == b"4"
                     with pytest.raises(TimeoutError):
                         await flavor.within(0.2, client, lambda client: client.queue("app/jobs").get())
-            with pytest.raises(core.PermissionDenied, match="b'app/' and b'__app/'"):
+            with pytest.raises(trio_api.PermissionDenied, match="b'app/' and b'__app/'"):
                 await client.queue("app").get()
         assert root.get("", prefix=True).count == 0
 
@@ -226,7 +226,7 @@ async def test_a_lock_timeout_limits_acquisition_but_not_how_long_the_lock_is_he
     async with flavor.connect(etcd.endpoints) as client:
         async with getattr(client, held)("name", timeout=timeout) as lock:
             for _ in range(2):  # together, these outlast the holder's own timeout
-                with pytest.raises(core.LockTimeout, match="name"):
+                with pytest.raises(trio_api.LockTimeout, match="name"):
                     async with getattr(client, wanted)("name", timeout=timeout):
                         pytest.fail("the lock was acquired twice")
             assert await keys(client) == [lock.key]
@@ -251,7 +251,7 @@ async def test_locking_during_an_outage_raises_an_unavailable_error_instead_of_a
         await client.put("connected")
         await etcd.pause(0)
         started_at = trio.current_time()
-        with pytest.raises(core.Unavailable, match="did not respond in time"):
+        with pytest.raises(trio_api.Unavailable, match="did not respond in time"):
             async with client.lock("name", timeout=1):
                 pytest.fail("the lock was acquired without a server")
         assert 6 <= trio.current_time() - started_at < 7
@@ -267,7 +267,7 @@ async def test_a_service_registration_needs_only_write_permission(flavor: Flavor
         add_app_user(root, m.PermissionType.WRITE)
         async with flavor.connect(etcd.endpoints, credentials=("app", "secret")) as client:
             async with client.register("app/service", "up"):
-                with pytest.raises(core.PermissionDenied):  # the registration's watch is rejected meanwhile
+                with pytest.raises(trio_api.PermissionDenied):  # the registration's watch is rejected meanwhile
                     async with client.watch("app/service"):
                         pass
                 assert root.get_value("app/service") == b"up"

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.client.late_answers import answer_when_cancelled
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import aio, aio_runner, blocking, blocking_runner
 from trioetcd.client.thread import TrioThread
 from trioetcd.testing.server import MemoryServer
@@ -37,7 +37,7 @@ def test_blocking_calls_and_streams_work(client: blocking.Client) -> None:
     assert [pair.key for pair in client.scan("k/", prefix=True)] == [b"k/1"]
     with client.watch("k/", prefix=True) as watch, client.mirror("k/", prefix=True) as mirror:
         seen = mirror.revision
-        client.txn(success=[core.put_op("k/1", "b"), core.put_op("k/2", "b")])
+        client.txn(success=[trio_api.put_op("k/1", "b"), trio_api.put_op("k/2", "b")])
         assert [event.key for event in next(watch.revisions())] == [b"k/1", b"k/2"]
         assert mirror.wait_changed(since=seen) == watch.next_revision - 1
         assert dict(mirror) == {b"k/1": b"b", b"k/2": b"b"}
@@ -45,7 +45,7 @@ def test_blocking_calls_and_streams_work(client: blocking.Client) -> None:
     with client.snapshot() as pieces:
         assert sum(map(len, pieces)) > 32
     client.compact(watch.next_revision - 1)
-    with pytest.raises(core.Compacted):
+    with pytest.raises(trio_api.Compacted):
         client.get("k/1", revision=1)
     assert client.at(client.member_list().members[0].clientURLs[0]).status().version
     assert client.namespace("k/").get_value("1") == b"b"
@@ -58,7 +58,7 @@ def repeat_until_it_raises(call: Callable[[], object]) -> None:
 
 
 def test_updating_a_failed_registration_in_blocking_code_raises_the_cause(client: blocking.Client) -> None:
-    with pytest.raises(core.RequestTooLarge), client.register("k") as registration:
+    with pytest.raises(trio_api.RequestTooLarge), client.register("k") as registration:
         repeat_until_it_raises(lambda: registration.update(bytes(1_600_000)))
 
 
@@ -69,14 +69,14 @@ def test_setting_aside_a_lost_item_in_blocking_code_raises_lease_lost(client: bl
             repeat_until_it_raises(lambda: claim.set_aside("failed"))
 
     client.queue("jobs").put("job")
-    with pytest.raises(core.LeaseLost):
+    with pytest.raises(trio_api.LeaseLost):
         work()
     assert (client.queue("jobs").qsize(), client.queue("failed").qsize()) == (1, 0)
 
 
 def test_the_blocking_client_supports_locks_elections_queues_barriers_and_stm(client: blocking.Client) -> None:
     with client.lock("l") as lock, client.read_lock("rw"), client.register("s", "1") as registration:
-        assert client.txn(compare=[lock.guard], success=[core.put_op("done", "1")]).succeeded
+        assert client.txn(compare=[lock.guard], success=[trio_api.put_op("done", "1")]).succeeded
         registration.update("2")
         with client.election("e").campaign("me") as leadership, client.election("e").observe() as leaders:
             assert next(leaders).value == b"me"
@@ -163,7 +163,7 @@ def test_an_interrupted_queue_get_returns_the_dequeued_item_and_defers_keyboard_
     with interrupted(), pytest.raises(KeyboardInterrupt):
         queue.get()  # the queue is empty, so there is no item to return first
     client.get("k")
-    monkeypatch.setattr(core.Queue, "get", lambda *_: answer_when_cancelled())
+    monkeypatch.setattr(trio_api.Queue, "get", lambda *_: answer_when_cancelled())
     with interrupted():
         assert queue.get() == "came"
     with pytest.raises(KeyboardInterrupt):
@@ -218,12 +218,12 @@ def test_a_result_that_arrives_during_asyncio_cancellation_is_not_lost(thread: T
 
 
 def test_the_blocking_client_propagates_exceptions_unchanged(client: blocking.Client) -> None:
-    with pytest.raises(core.LeaseNotFound):
+    with pytest.raises(trio_api.LeaseNotFound):
         client.put("k", "v", lease=1)
     with pytest.raises(KeyError), client.lease(10):
         raise KeyError
     assert client.leases().leases == []
-    with pytest.raises(core.LeaseLost):
+    with pytest.raises(trio_api.LeaseLost):
         lose_lease(client)
     with pytest.raises(ValueError, match="endpoint"):
         blocking.connect([])
@@ -276,7 +276,7 @@ def test_asyncio_calls_and_streams_work(etcd: MemoryServer) -> None:
         await asyncio.gather(*(client.put(f"k/{number}", str(number)) for number in range(20)))
         assert len([pair async for pair in client.scan("k/", prefix=True, page_size=7)]) == 20
         async with client.watch("k/", prefix=True) as watch, client.lock("l") as lock:
-            assert (await client.txn(compare=[lock.guard], success=[core.delete_op("k/1")])).succeeded
+            assert (await client.txn(compare=[lock.guard], success=[trio_api.delete_op("k/1")])).succeeded
             assert (await anext(watch)).is_delete
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.05):
@@ -325,7 +325,7 @@ def test_losing_a_lease_cancels_the_body_of_the_asyncio_lease_context_manager(et
                 await client.lease_revoke(lease)
                 await asyncio.sleep(60)
 
-        with pytest.raises(core.LeaseLost):
+        with pytest.raises(trio_api.LeaseLost):
             await lose()
         with pytest.raises(KeyError):
             async with client.lease(2):

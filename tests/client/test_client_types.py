@@ -51,7 +51,7 @@ from typing import TypedDict, assert_type
 
 from pydantic import BaseModel
 
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import aio, blocking
 
 class User(BaseModel):
@@ -60,7 +60,7 @@ class User(BaseModel):
 class Row(TypedDict):
     size: int
 
-async def use(one: core.Client, other: aio.Client) -> None:
+async def use(one: trio_api.Client, other: aio.Client) -> None:
     async for pair in one.scan("k", value_type=User):
         assert_type(pair.value, User)
     async for row in other.scan("k", value_type=list[int]):
@@ -72,7 +72,7 @@ with blocking.connect("127.0.0.1:2379", timeout=60) as client:
     client.put("number", 1)
     assert_type(client.get_value("number", value_type=int), int | None)
     assert_type(client.get_value("row", value_type=Row), Row | None)
-    assert_type(next(client.scan("user", value_type=User)), core.Pair[User])
+    assert_type(next(client.scan("user", value_type=User)), trio_api.Pair[User])
     print(assert_type(client.queue("q", value_type=set[int]).qsize(), int))
 
 def rejected() -> None:

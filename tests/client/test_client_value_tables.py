@@ -24,7 +24,7 @@ from typing_extensions import TypedDict
 
 from trioetcd.api import messages as m
 from trioetcd.client import InvalidValue, decode_value
-from trioetcd.client.core.values import encode_value
+from trioetcd.client.operations.values import encode_value
 
 T = TypeVar("T")
 BY_NAME = {"__eq__": lambda self, other: self.name == other.name, "__hash__": lambda self: hash(self.name)}

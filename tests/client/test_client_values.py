@@ -25,8 +25,8 @@ from tests.client.flavors import FLAVORS, for_each_client
 from tests.harness.servers import lone_member, running
 from trioetcd.api import messages as m
 from trioetcd.client import FutureRevision, InvalidValue, decode_value, log, put_op
-from trioetcd.client.core.values import encode_value
-from trioetcd.client.core.watch import Revisions
+from trioetcd.client.operations.values import encode_value
+from trioetcd.client.operations.watch import Revisions
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -365,7 +365,7 @@ def test_annotated_text_and_bytes_are_read_as_they_are_written(kind, value, inva
 @pytest.mark.process
 def test_the_stored_form_does_not_depend_on_whether_pydantic_was_imported():
     script = (
-        "from pathlib import Path; from trioetcd.client.core.values import encode_value; "
+        "from pathlib import Path; from trioetcd.client.operations.values import encode_value; "
         "print(encode_value({b'abcd': Path('a')}, dict[bytes, Path]).decode(), end='')"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, check=True, timeout=120)

@@ -10,7 +10,7 @@ import pytest
 
 from scripts import wrappers
 from tests.client.flavors import for_each_client
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.client import aio, blocking, put_op
 from trioetcd.client.thread import Work
 from trioetcd.testing.server import MemoryServer
@@ -27,10 +27,10 @@ def test_the_generated_module_is_up_to_date(module):
 @pytest.mark.parametrize("module", [aio, blocking], ids=["asyncio", "blocking"])
 def test_wrapper_methods_have_the_same_parameters_as_the_trio_client(module):
     for name, internal in wrappers.CLASSES.items():
-        public = {one for one in dir(getattr(core, name)) if not one.startswith("_")}
+        public = {one for one in dir(getattr(trio_api, name)) if not one.startswith("_")}
         assert public - set(dir(getattr(module, name))) == internal, name
         for key in public - internal:
-            original, wrapper = getattr(getattr(core, name), key), getattr(getattr(module, name), key)
+            original, wrapper = getattr(getattr(trio_api, name), key), getattr(getattr(module, name), key)
             if inspect.isfunction(original):
                 assert defaults(wrapper) == defaults(original), (name, key)
                 assert inspect.iscoroutinefunction(wrapper) == (module is aio and inspect.iscoroutinefunction(original))
@@ -115,7 +115,7 @@ async def test_losing_a_lease_interrupts_a_scan_even_if_keys_are_already_buffere
     async with flavor.connect(etcd.endpoints) as client:
         scan = client.scan("k/", prefix=True)
         await anext(scan)
-        with pytest.raises(core.LeaseLost):  # noqa: PT012 # it is raised on leaving the block
+        with pytest.raises(trio_api.LeaseLost):  # noqa: PT012 # it is raised on leaving the block
             async with client.lease(2) as lease:
                 await client.lease_revoke(lease)
                 await lease.lost.wait()

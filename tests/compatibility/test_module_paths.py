@@ -18,6 +18,8 @@ RELEASED = {
     "calls": "Calls",
     "channel": "Credentials",
     "client": "connect",
+    "core.lease": "Lease",
+    "core.values": "Pair",
     "election": "WatchOpener",
     "endpoints": "Endpoint",
     "errors": "EtcdError",
@@ -65,6 +67,7 @@ def test_an_import_path_from_an_earlier_release_resolves_to_the_moved_module(old
     "program",
     [
         "from trioetcd.client.lease import Lease",
+        "from trioetcd.client.core.lease import Lease; import trioetcd.client as c; assert Lease is c.Lease",
         "import trioetcd.client; trioetcd.client.txn.put_op",
         "from trioetcd.client import json_transport",
     ],

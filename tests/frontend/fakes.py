@@ -16,7 +16,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.frontend.member import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls, RpcCounters
 from trioetcd.node.calls import CallContext, TwoSteps
-from trioetcd.node.limits.charges import Charges, NoCharges
+from trioetcd.node.limits.charges import CallLimiter, NoLimiter
 from trioetcd.node.methods import Batched, WatchMessage
 from trioetcd.node.service.registry import methods_of, two_steps_of
 from trioetcd.scheduling.slicing import Slices
@@ -137,7 +137,7 @@ class FakeServices:
     auth: object | None = None
     lock: object | None = None
     election: object | None = None
-    charges: Charges = field(default_factory=NoCharges)
+    limiter: CallLimiter = field(default_factory=NoLimiter)
 
     def method(self, rpc: Rpc) -> Callable[..., Any] | None:
         method = methods_of(_Partial(self))[rpc.grpc_path]

@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from typing import assert_type
 
-from trioetcd import client as core
+from trioetcd import client as trio_api
 from trioetcd.api import messages as m
 from trioetcd.client import aio, blocking, put_op
 from trioetcd.embed import aio as embed_aio
@@ -46,7 +46,7 @@ async def with_asyncio() -> None:
 
 
 async def with_trio() -> None:
-    async with core.connect(ENDPOINTS) as client, client.lease(10) as lease, client.mirror("k") as mirror:
+    async with trio_api.connect(ENDPOINTS) as client, client.lease(10) as lease, client.mirror("k") as mirror:
         await client.put("k", "v", lease=lease)
         assert_type(mirror.get("text"), bytes | None)
         client.delete("k")  # mistake
@@ -78,7 +78,7 @@ async def with_the_wrong_client(client: blocking.Client) -> None:
 def with_fields_that_servers_always_set(client: blocking.Client, event: m.Event) -> list[int]:
     client.put("k").header.revison  # noqa: B018 # mistake
     event.prev_kv.version  # noqa: B018 # mistake
-    count = client.txn(success=[core.get_op("k")]).responses[0].response_range.count
+    count = client.txn(success=[trio_api.get_op("k")]).responses[0].response_range.count
     return [client.put("k").header.revision, event.kv.mod_revision, count]
 
 
@@ -92,10 +92,10 @@ def with_the_checks_that_earlier_releases_needed(response: m.PutResponse, event:
     return response.header.revision if m.Event(kv=None).kv else event.kv.mod_revision
 
 
-async def with_reusable_locks(client: blocking.Client, async_client: aio.Client, trio_client: core.Client) -> int:
+async def with_reusable_locks(client: blocking.Client, async_client: aio.Client, trio_client: trio_api.Client) -> int:
     block: AbstractContextManager[blocking.Lock] = client.lock("name")
     async_block: AbstractAsyncContextManager[aio.Lock] = async_client.read_lock("name")
-    trio_block: AbstractAsyncContextManager[core.Lock] = trio_client.write_lock("name")
+    trio_block: AbstractAsyncContextManager[trio_api.Lock] = trio_client.write_lock("name")
     assert_type(client.lock("name").acquire(timeout=1), bool)
     async_client.lock("name").release()  # mistake
     async with async_block, trio_block, async_client.queue("q").claim() as claim:
@@ -109,7 +109,7 @@ class Job:
     name: str
 
 
-async def with_typed_values(client: blocking.Client, async_client: aio.Client, trio_client: core.Client) -> None:
+async def with_typed_values(client: blocking.Client, async_client: aio.Client, trio_client: trio_api.Client) -> None:
     assert_type(client.get_value("k"), bytes | None)
     assert_type(client.get_value("k", value_type=Job), Job | None)
     assert_type(await async_client.queue("q", value_type=Job).get(), Job)
@@ -121,7 +121,7 @@ async def with_typed_values(client: blocking.Client, async_client: aio.Client, t
     assert_type([pair.value async for pair in trio_client.scan("k", value_type=int)], list[int])
     client.queue("q").put(Job("name"))  # mistake
     async with async_client.mirror("k", value_type=Job) as jobs, trio_client.mirror("k") as plain:
-        untyped: core.Mirror = plain
+        untyped: trio_api.Mirror = plain
         assert_type((jobs["k"], untyped.get("k")), tuple[Job, bytes | None])
     with client.queue("q", value_type=Job).claim() as claim:
         assert_type(claim.value, Job)

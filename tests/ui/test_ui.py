@@ -304,14 +304,19 @@ async def test_the_ui_shows_alarms_and_the_trio_task_tree(cluster: list[Server],
         await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/tasks")
         await page.wait("document.querySelector('.nursery + ul .nursery + ul .nursery + ul .nursery')")
         nurseries = "[...document.querySelectorAll('.nursery')].map((one) => one.textContent)"
-        assert await page.value(nurseries) == ["core nursery", "peers nursery", "background nursery", "clients nursery"]
+        assert await page.value(nurseries) == [
+            "consensus nursery",
+            "peers nursery",
+            "background nursery",
+            "clients nursery",
+        ]
         await page.click("document.querySelector('#task-filter')")
         await page.write("RaftDriver")
         assert (
             await page.wait("document.querySelector('.tree li li li .name')?.textContent")
             == "node.consensus.driver.RaftDriver.run"
         )
-        assert await page.value(nurseries) == ["core nursery"]
+        assert await page.value(nurseries) == ["consensus nursery"]
         alarm = {"memberID": "1", "alarm": "NOSPACE"}
         call(server, "/v3/maintenance/alarm", {**alarm, "action": "ACTIVATE"})
         await page.wait("document.querySelector('#notices').textContent.startsWith('The database is full')")

@@ -139,7 +139,7 @@ def make_services(
             headers=headers,
             fetch_spare_bytes=OverviewFetcher(dialer=environment.dialer).fetch_spare_bytes,
         ),
-        charges=limiter,
+        limiter=limiter,
         admission=Admission(
             authenticator=components.authenticator,
             leadership=components.leadership,

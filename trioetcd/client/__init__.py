@@ -20,24 +20,6 @@ trio.run(main)
 from trioetcd.api.messages import EventType, FilterType, SortOrder, SortTarget
 from trioetcd.client import _aliases
 from trioetcd.client.client import Client, connect
-from trioetcd.client.core.history import History
-from trioetcd.client.core.keys import FROM_KEY, LeaseId, Text, prefix_end
-from trioetcd.client.core.lease import Lease
-from trioetcd.client.core.scan import Scan
-from trioetcd.client.core.snapshot import Snapshot
-from trioetcd.client.core.txn import (
-    create_revision_of,
-    delete_op,
-    get_op,
-    lease_of,
-    mod_revision_of,
-    put_op,
-    txn_op,
-    value_of,
-    version_of,
-)
-from trioetcd.client.core.values import Pair, Value, decode_value
-from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import (
     AuthFailed,
     Compacted,
@@ -63,6 +45,24 @@ from trioetcd.client.errors import (
     Unavailable,
     Unimplemented,
 )
+from trioetcd.client.operations.history import History
+from trioetcd.client.operations.keys import FROM_KEY, LeaseId, Text, prefix_end
+from trioetcd.client.operations.lease import Lease
+from trioetcd.client.operations.scan import Scan
+from trioetcd.client.operations.snapshot import Snapshot
+from trioetcd.client.operations.txn import (
+    create_revision_of,
+    delete_op,
+    get_op,
+    lease_of,
+    mod_revision_of,
+    put_op,
+    txn_op,
+    value_of,
+    version_of,
+)
+from trioetcd.client.operations.values import Pair, Value, decode_value
+from trioetcd.client.operations.watch import Watch
 from trioetcd.client.recipes.barrier import Barrier
 from trioetcd.client.recipes.election import Election, Leadership, Observation
 from trioetcd.client.recipes.lock import Lock

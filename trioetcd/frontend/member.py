@@ -10,7 +10,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.config.version import VersionInfo
 from trioetcd.metrics import UNKNOWN_VERSION, RpcCalls
 from trioetcd.node.calls import CallContext, TwoSteps
-from trioetcd.node.limits.charges import Charges
+from trioetcd.node.limits.charges import CallLimiter
 from trioetcd.node.methods import Method
 from trioetcd.scheduling.slicing import Slices
 
@@ -35,7 +35,7 @@ class Services(Protocol):
         ...
 
     @property
-    def charges(self) -> Charges:
+    def limiter(self) -> CallLimiter:
         """Counts each call for its client, and enforces the client's limits."""
         ...
 

@@ -16,6 +16,7 @@ from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_urls
 from trioetcd.api.schema import Encoding
 from trioetcd.scheduling.fairness.flows import OWN, Flow
 from trioetcd.scheduling.waiters import Parked, Waiter
+from trioetcd.util.tuples import new_tuple
 
 
 class CallContext(NamedTuple):
@@ -45,7 +46,7 @@ class CallContext(NamedTuple):
 
     def with_metadata(self, metadata: CallContext) -> CallContext:
         """Return a copy with the `token`, `require_leader` and `traceparent` of `metadata`. Faster than `_replace`."""
-        return tuple.__new__(CallContext, metadata[:3] + self[3:])
+        return new_tuple(CallContext, metadata[:3] + self[3:])
 
     def __repr__(self) -> str:
         """Omit the token, which is a credential."""

@@ -29,8 +29,8 @@ from trioetcd.raft.types import (
     MessageType,
     Snapshot,
     SnapshotMetadata,
-    make,
 )
+from trioetcd.util.tuples import new_tuple
 
 FRAME_VERSION: Final = 1
 
@@ -62,7 +62,7 @@ _fields_of: Final = attrgetter(
     *("type", "to", "from_", "term", "log_term", "index", "commit", "vote"),
     *("reject", "reject_hint", "context", "entries", "snapshot"),
 )
-_make_entry: Final = partial(make, Entry)
+_make_entry: Final = partial(new_tuple, Entry)
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, _Messages]).decode
 

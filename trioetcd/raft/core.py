@@ -26,17 +26,8 @@ from trioetcd.raft.events import ElectionEvent, EventKind
 from trioetcd.raft.log import RaftLog
 from trioetcd.raft.read_only import ReadQueue
 from trioetcd.raft.tracker import Tracker
-from trioetcd.raft.types import (
-    APP_RESP,
-    NO_NODE,
-    HardState,
-    Message,
-    MessageType,
-    ReadState,
-    SoftState,
-    StateType,
-    make,
-)
+from trioetcd.raft.types import APP_RESP, NO_NODE, HardState, Message, MessageType, ReadState, SoftState, StateType
+from trioetcd.util.tuples import new_tuple
 
 _VOTING = frozenset({MessageType.VOTE, MessageType.VOTE_RESP, MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP})
 _TERMLESS = frozenset({MessageType.PROP, MessageType.READ_INDEX})  # valid in any term; but see `forwarding`
@@ -152,7 +143,7 @@ class Core:
         return SoftState(self.lead, self.state)
 
     def hard_state(self) -> HardState:
-        return make(HardState, (self.term, self.vote, self.log.committed))
+        return new_tuple(HardState, (self.term, self.vote, self.log.committed))
 
     def promotable(self) -> bool:
         """Return whether this member may campaign: it must be a voter with no pending snapshot."""

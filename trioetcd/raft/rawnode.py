@@ -40,8 +40,8 @@ from trioetcd.raft.types import (
     HardState,
     Message,
     MessageType,
-    make,
 )
+from trioetcd.util.tuples import new_tuple
 
 _RESPONSES = frozenset(
     {
@@ -107,7 +107,7 @@ class RawNode:
 
     def propose(self, data: bytes) -> None:
         """Propose appending `data` to the log. May raise `ProposalDropped`."""
-        self._propose(make(Entry, (0, 0, NORMAL, data)))
+        self._propose(new_tuple(Entry, (0, 0, NORMAL, data)))
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
         """Propose a configuration change. May raise `ProposalDropped`.
@@ -140,7 +140,7 @@ class RawNode:
 
         `context` must be unique among pending requests. Requests can be lost, so retry after a timeout.
         """
-        step.step(self._core, Message(READ_INDEX, entries=(make(Entry, (0, 0, NORMAL, context)),)))
+        step.step(self._core, Message(READ_INDEX, entries=(new_tuple(Entry, (0, 0, NORMAL, context)),)))
 
     def is_commit_unsent(self, index: int) -> bool:
         """Return whether a follower has not been sent this commit index yet."""
@@ -225,7 +225,7 @@ class RawNode:
             core.messages.append(apply_request(core, committed))
             log.accept_applying(committed, allow_unstable=False)
         must_sync = bool(entries) or ballot_changed
-        ready = make(
+        ready = new_tuple(
             Ready,
             (
                 soft_state,

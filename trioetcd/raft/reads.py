@@ -17,7 +17,8 @@ from trioetcd.raft.config import ReadOnlyOption
 from trioetcd.raft.core import Core
 from trioetcd.raft.heartbeat import broadcast_heartbeat
 from trioetcd.raft.quorum import VoteResult
-from trioetcd.raft.types import NO_NODE, Message, MessageType, ReadState, make
+from trioetcd.raft.types import NO_NODE, Message, MessageType, ReadState
+from trioetcd.util.tuples import new_tuple
 
 
 def handle_read_index(core: Core, message: Message) -> None:
@@ -64,7 +65,7 @@ def confirm_reads(core: Core, member: int, context: bytes) -> None:
 
 def _respond(core: Core, request: Message, index: int) -> None:
     if request.from_ in (NO_NODE, core.id):
-        core.read_states.append(make(ReadState, (index, request.entries[0].data)))
+        core.read_states.append(new_tuple(ReadState, (index, request.entries[0].data)))
     else:
         core.send(Message(MessageType.READ_INDEX_RESP, to=request.from_, index=index, entries=request.entries))
 

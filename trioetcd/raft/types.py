@@ -24,10 +24,6 @@ NO_LIMIT: Final = 2**64 - 1
 """A size limit that means unlimited."""
 
 
-make: Final = tuple.__new__
-"""A fast named tuple constructor for hot paths. All fields are required: `make(HardState, (1, 2, 3))`."""
-
-
 class EntryType(IntEnum):
     """The kind of an entry's data: a state machine's command, or a change of the configuration."""
 

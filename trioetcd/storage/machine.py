@@ -20,8 +20,8 @@ import msgpack
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.metrics import Durations
-from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState, make
-from trioetcd.scheduling.slicing import SLICE_SIZE, Allowance, Slices, SliceSize, run_to_completion
+from trioetcd.raft.types import ConfChange, ConfChangeV2, ConfState
+from trioetcd.scheduling.slicing import SLICE_SIZE, SliceBudget, Slices, SliceSize, run_to_completion
 from trioetcd.storage.alarms import Alarms
 from trioetcd.storage.auth.store import AuthStore
 from trioetcd.storage.downgrade import Downgrade
@@ -59,6 +59,7 @@ from trioetcd.storage.state_registry import COMPONENTS, ComponentContext
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.storage.v2.store import V2Store
 from trioetcd.storage.writes import PendingWrites
+from trioetcd.util.tuples import new_tuple
 
 EMPTY_BYTES: Final = 16 << 10
 """The size of an empty database, and the minimum of `used_bytes`. As in etcd, a smaller quota admits nothing."""
@@ -133,7 +134,7 @@ class StateMachine:
         self._cache_bytes = cache_bytes
         self._is_within_entry = False  # true while an entry is partially applied
         self._response_size = SliceSize(*(_RESPONSE_SLICES * size for size in slice_size))
-        self._allowance: Allowance | None = None  # for the responses of the current entry; None if nobody waits
+        self._budget: SliceBudget | None = None  # for the responses of the current entry; None if nobody waits
         self._handlers: Final[dict[type, Callable[[Any], object]]] = {
             m.PutRequest: self._put,
             m.DeleteRangeRequest: self._delete_range,
@@ -197,11 +198,11 @@ class StateMachine:
         """
         self.store.is_watched = self.watch_hub.has_synced
         outcomes: list[tuple[int, Sequence[object]]] = []
-        allowance = None if on_results is _ignore_results else Allowance(self._response_size)
+        budget = None if on_results is _ignore_results else SliceBudget(self._response_size)
         for entry in batch:
             self._advance(entry.index, entry.term)
             if entry.proposal is not None:
-                self._allowance = allowance if entry.proposal.id else None
+                self._budget = budget if entry.proposal.id else None
                 outcomes.append((entry.proposal.id, [*map(self._run, entry.proposal.requests)]))
         for proposal_id, results in outcomes:
             on_results(proposal_id, results)
@@ -260,7 +261,7 @@ class StateMachine:
         store.fall_behind()
         self._is_within_entry = True
         self._advance(entry.index, entry.term)
-        self._allowance = Allowance(self._response_size) if entry.proposal.id else None
+        self._budget = SliceBudget(self._response_size) if entry.proposal.id else None
         results: list[object] = []
         store.keys_left = slice_size
         for request in entry.proposal.requests:
@@ -356,7 +357,7 @@ class StateMachine:
         if term != before.term:
             self.lineage.end_branch(term=before.term, revision=self.store.revision)
             self.lineage.begin_term(term, index)
-        self.applied = make(AppliedPosition, (index, term, before.conf_state))
+        self.applied = new_tuple(AppliedPosition, (index, term, before.conf_state))
 
     def _run(self, request: RaftRequest) -> object:
         """Apply one request and return its response or `ApiError`. A rejected request changes nothing."""
@@ -403,13 +404,13 @@ class StateMachine:
             raise ApiError.of(ErrorKind.NO_SPACE)
 
     def _put(self, request: m.PutRequest) -> object:
-        return apply_put(self.store, self.leases, request, self._allowance)
+        return apply_put(self.store, self.leases, request, self._budget)
 
     def _delete_range(self, request: m.DeleteRangeRequest) -> object:
-        return apply_delete_range(self.store, request, self._allowance)
+        return apply_delete_range(self.store, request, self._budget)
 
     def _txn(self, request: m.TxnRequest) -> object:
-        return apply_txn(self.store, self.leases, request, self._allowance)
+        return apply_txn(self.store, self.leases, request, self._budget)
 
     def _compact(self, request: m.CompactionRequest | HistoryExpired) -> m.CompactionResponse:
         self.store.compact(request.revision)

@@ -21,8 +21,8 @@ import msgspec
 
 from trioetcd.api.compiled import Compiled
 from trioetcd.api.schema import FieldSpec, WireType, contains_itself, fields_of
-from trioetcd.raft.types import make
 from trioetcd.storage.request_kinds import KINDS
+from trioetcd.util.tuples import new_tuple
 
 PROPOSAL_BYTES_MAX: Final = 31_000_000
 """The capacity of a WAL record, minus a margin for headers.
@@ -136,7 +136,7 @@ def decode_proposal(data: bytes, as_id: int | None = None) -> Proposal:
         raise MalformedProposal(f"an entry of {len(data)} bytes exceeds the limit of {PROPOSAL_BYTES_MAX}")
     try:
         number, requests = _decode_envelope(data)
-        return make(Proposal, (number if as_id is None else as_id, tuple(map(_decode_request, requests))))
+        return new_tuple(Proposal, (number if as_id is None else as_id, tuple(map(_decode_request, requests))))
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise MalformedProposal(f"an entry of {len(data)} bytes cannot be read: {error}") from error
 
@@ -147,7 +147,7 @@ def _decode_request(request: tuple[int, str, int, msgspec.Raw]) -> RaftRequest:
     if cls is None:
         raise ValueError(f"operation {number!r} is unknown: a newer version of this program wrote it")
     try:
-        return make(RaftRequest, (_DECODERS[cls](_fields_decoder(cls)(fields)), username, auth_revision))
+        return new_tuple(RaftRequest, (_DECODERS[cls](_fields_decoder(cls)(fields)), username, auth_revision))
     except msgspec.ValidationError as error:
         raise ValueError(f"{cls.__name__} has an invalid field: {error}") from error
 

@@ -24,7 +24,7 @@ BACKLOG_SECONDS = WINDOW_APPENDS // 2 * VALUE_BYTES / BYTES_PER_SECOND
 async def test_a_follower_catches_up_soon_after_the_writes_stop(autojump_clock, monkeypatch, earlier):
     """A leader of 1.4.0 still sends its whole backlog."""
     release = "1.4.0" if earlier == "leader" else None
-    monkeypatch.setattr(module_of(release, "assembly.core"), "_INFLIGHT_MESSAGES_MAX", WINDOW_APPENDS)
+    monkeypatch.setattr(module_of(release, "assembly.components"), "_INFLIGHT_MESSAGES_MAX", WINDOW_APPENDS)
     log, releases = Lines(), {}
     with running_releases(releases, settings=SETTINGS):
         async with MemoryCluster(3, log=log.logger, **SETTINGS) as cluster:

@@ -15,7 +15,7 @@ from trioetcd.api import proto_codec
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.large_responses import proto_slices
 from trioetcd.api.schema import Encoding
-from trioetcd.scheduling.slicing import SLICE_SIZE, Allowance, SliceSize, Unfinished, complete, run_to_completion
+from trioetcd.scheduling.slicing import SLICE_SIZE, SliceBudget, SliceSize, Unfinished, complete, run_to_completion
 from trioetcd.storage.engine.memory import MemoryEngine
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.cache import RecordCache
@@ -130,7 +130,7 @@ def test_a_cached_page_needs_one_slice_and_is_charged_for_its_hits() -> None:
     machine = filled(b"v", count=500)
     assert isinstance(read_range(machine.store, EVERYTHING, Encoding.PROTOBUF), Unfinished)
     expected = receive(begin(machine))
-    hits, count_only = Allowance(SLICE_SIZE), Allowance(SLICE_SIZE)
+    hits, count_only = SliceBudget(SLICE_SIZE), SliceBudget(SLICE_SIZE)
     page = read_range(machine.store, EVERYTHING, Encoding.PROTOBUF, hits)
     assert isinstance(page.kvs, list)
     assert receive(page) == expected

@@ -12,7 +12,7 @@ from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.seconds import PlainSeconds
 from trioetcd.cli.ctl.settings import CtlGroup
 from trioetcd.client import LeaseLost
-from trioetcd.client.core.lease import keep_existing
+from trioetcd.client.operations.lease import keep_existing
 
 
 @click.group(cls=CtlGroup)

@@ -21,17 +21,17 @@ _NEEDS_A_HOST: Final = re.compile(
 _CLAUSE_END: Final = re.compile(r"[.:;] ")
 
 
-def adapt_to_pod(message: str, name: str, environment: Mapping[str, str]) -> str:
+def adapt_to_pod(message: str, name: str, variables: Mapping[str, str]) -> str:
     """Return the message with the steps of `contrib/kubernetes`, from the first clause that needs a host.
 
     Only a member that is named after its Pod counts. kubeadm's static Pods have their files and flags on a host, and
     `members.sh` can only manage a StatefulSet that is named `trioetcd`.
     """
-    is_in_pod = "KUBERNETES_SERVICE_HOST" in environment and environment.get("POD_NAME") == name
+    is_in_pod = "KUBERNETES_SERVICE_HOST" in variables and variables.get("POD_NAME") == name
     if not (is_in_pod and _POD_NAME.fullmatch(name)) or (step := _NEEDS_A_HOST.search(message)) is None:
         return message
     ends = [end.start() for end in _CLAUSE_END.finditer(message, 0, step.start() + 1)]
-    namespace = ["--namespace", environment["POD_NAMESPACE"]] if "POD_NAMESPACE" in environment else []
+    namespace = ["--namespace", variables["POD_NAMESPACE"]] if "POD_NAMESPACE" in variables else []
 
     add, remove = (shlex.join(["contrib/kubernetes/members.sh", *namespace, verb, name]) for verb in ("add", "remove"))
     if step[0] == _UNLISTED:

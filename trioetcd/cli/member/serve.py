@@ -71,17 +71,17 @@ def serve_production(flags: Mapping[str, str], *, run: Run | None = None) -> int
     return serve_member(flags, os.environ, run=run or run_production_member)
 
 
-def serve_member(flags: Mapping[str, str], environment: Mapping[str, str], *, run: Run) -> int:
+def serve_member(flags: Mapping[str, str], variables: Mapping[str, str], *, run: Run) -> int:
     """Run a member and return the exit code. Expected errors are printed to stderr without a traceback.
 
     They are also logged at level `fatal`, which deployment scripts wait for. As in etcd, invalid flags are not: such a
     script takes that level as proof that the data directory is unusable.
     """
-    settings = with_mounted_volume(look_up(flags, environment), environment, data_dir_suffix=product_name())
+    settings = with_mounted_volume(look_up(flags, variables), variables, data_dir_suffix=product_name())
     may_infer = settings.is_given("initial-cluster") and not settings.is_given("initial-advertise-peer-urls")
     if may_infer and run is run_production_member:  # `join` ignores --initial-cluster, even in a file
         run = _run_with_own_entry
-    adapted = partial(adapt_to_pod, name=settings.text("name"), environment=environment)
+    adapted = partial(adapt_to_pod, name=settings.text("name"), variables=variables)
     try:
         config = member_config(settings, has_log=has_log, data_dir_suffix=product_name())
         _require_descriptors(descriptor_limit())

@@ -27,8 +27,8 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
-from trioetcd.client.core.calls import Calls
 from trioetcd.client.errors import Compacted
+from trioetcd.client.operations.calls import Calls
 from trioetcd.client.recipes.deletions import revision_of
 
 _ITEM_ID: Final = re.compile(rb"[0-9a-f]{16}|[0-9]{19}")

@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from trioetcd.api.errors import Code
-from trioetcd.client.core.calls import Calls
-from trioetcd.client.core.keys import Text, to_bytes
-from trioetcd.client.core.txn import create_revision_of, put_op
 from trioetcd.client.errors import FailedPrecondition
 from trioetcd.client.misuse import needs_with
+from trioetcd.client.operations.calls import Calls
+from trioetcd.client.operations.keys import Text, to_bytes
+from trioetcd.client.operations.txn import create_revision_of, put_op
 from trioetcd.client.recipes.deletions import abandon_if_deleted, read_key, revision_of, wait_deleted
 
 

@@ -11,9 +11,9 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
-from trioetcd.client.core.calls import Calls
-from trioetcd.client.core.lease import Lease
 from trioetcd.client.errors import Compacted, EtcdError
+from trioetcd.client.operations.calls import Calls
+from trioetcd.client.operations.lease import Lease
 from trioetcd.client.transport.failures import is_final, persist
 
 _RETRY_SECONDS: Final = 0.5

@@ -11,11 +11,11 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Reads, pop_nowait
-from trioetcd.client.core.lease import Lease
-from trioetcd.client.core.values import Value
-from trioetcd.client.core.watch import Watch
 from trioetcd.client.errors import Compacted
 from trioetcd.client.misuse import needs_with
+from trioetcd.client.operations.lease import Lease
+from trioetcd.client.operations.values import Value
+from trioetcd.client.operations.watch import Watch
 from trioetcd.client.recipes.key_queue import KeyQueue, Ownership, Place
 
 

@@ -22,12 +22,12 @@ from typing import Final, NamedTuple, TypeVar
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.core.calls import Calls
-from trioetcd.client.core.keys import Text, prefix_end, to_bytes
-from trioetcd.client.core.lease import Lease
-from trioetcd.client.core.txn import create_revision_of, get_op, put_op
-from trioetcd.client.core.values import Value
 from trioetcd.client.errors import Compacted, LeaseLost, LockTimeout
+from trioetcd.client.operations.calls import Calls
+from trioetcd.client.operations.keys import Text, prefix_end, to_bytes
+from trioetcd.client.operations.lease import Lease
+from trioetcd.client.operations.txn import create_revision_of, get_op, put_op
+from trioetcd.client.operations.values import Value
 from trioetcd.client.recipes.deletions import abandon_if_deleted, is_detached, read_key, revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.failures import persist

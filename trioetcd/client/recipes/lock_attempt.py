@@ -10,8 +10,8 @@ from typing import Any, Final
 import trio
 
 from trioetcd.client.blocks import Actor
-from trioetcd.client.core.lease import Lease
 from trioetcd.client.errors import LockTimeout
+from trioetcd.client.operations.lease import Lease
 from trioetcd.client.recipes.key_queue import KeyQueue
 from trioetcd.client.recipes.lock import Lock, open_lock
 from trioetcd.client.recipes.timeouts import check_timeout, deadline_after

@@ -12,9 +12,9 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Actor, Tasks, wait_cleanup
-from trioetcd.client.core.lease import Lease
 from trioetcd.client.decorators import F, decorate
 from trioetcd.client.errors import LockTimeout
+from trioetcd.client.operations.lease import Lease
 from trioetcd.client.recipes.key_queue import KeyQueue
 from trioetcd.client.recipes.lock import Lock
 from trioetcd.client.recipes.lock_attempt import Attempt, Turns

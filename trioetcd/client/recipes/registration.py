@@ -13,10 +13,6 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Closed, background
-from trioetcd.client.core.calls import Calls
-from trioetcd.client.core.keys import Text, to_bytes
-from trioetcd.client.core.lease import Lease
-from trioetcd.client.core.values import Value, encode_value
 from trioetcd.client.errors import (
     EtcdError,
     LeaseLost,
@@ -24,6 +20,10 @@ from trioetcd.client.errors import (
     PermissionDenied,
     ResourceExhausted,
 )
+from trioetcd.client.operations.calls import Calls
+from trioetcd.client.operations.keys import Text, to_bytes
+from trioetcd.client.operations.lease import Lease
+from trioetcd.client.operations.values import Value, encode_value
 from trioetcd.client.recipes.deletions import revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller, is_refused_by_learners
 from trioetcd.client.transport.failures import Meaning, is_final, is_mismatch, is_over_limit, meaning_of

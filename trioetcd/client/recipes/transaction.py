@@ -14,11 +14,11 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Closed
-from trioetcd.client.core.calls import Calls
-from trioetcd.client.core.keys import LeaseId, Text, to_bytes
-from trioetcd.client.core.txn import delete_op, mod_revision_of, put_op
-from trioetcd.client.core.values import V, Value, check_value_type, decode_value, encode_value
 from trioetcd.client.errors import Compacted
+from trioetcd.client.operations.calls import Calls
+from trioetcd.client.operations.keys import LeaseId, Text, to_bytes
+from trioetcd.client.operations.txn import delete_op, mod_revision_of, put_op
+from trioetcd.client.operations.values import V, Value, check_value_type, decode_value, encode_value
 from trioetcd.client.recipes.deletions import revision_of
 
 T = TypeVar("T")

@@ -23,9 +23,10 @@ from trioetcd.node.consensus.write_behind import WriteBehind
 from trioetcd.node.membership import MembershipView
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.raft import RawNode, decode_conf_change_entry
-from trioetcd.raft.types import NO_NODE, NORMAL, ConfChange, ConfChangeType, Entry, SnapshotMetadata, make
+from trioetcd.raft.types import NO_NODE, NORMAL, ConfChange, ConfChangeType, Entry, SnapshotMetadata
 from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.machine import Committed, StateMachine
+from trioetcd.util.tuples import new_tuple
 
 SLICE_ENTRIES_MAX: Final = 256
 SLICE_BYTES_MAX: Final = 256 << 10
@@ -179,7 +180,7 @@ class Applier:
                 break
             term, index, _, data = entry
             proposal = self._proposals.proposal_of(data, term) if data else None
-            committed = make(Committed, (index, term, proposal))
+            committed = new_tuple(Committed, (index, term, proposal))
             cost += 0 if proposal is None else self._machine.cost(proposal)
             if cost > 1 and proposal is not None and self._machine.is_large(proposal):
                 if batch:

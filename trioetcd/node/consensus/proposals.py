@@ -18,7 +18,7 @@ from trioetcd.metrics.durations import Histogram
 from trioetcd.node.consensus.gathering import gather
 from trioetcd.node.consensus.in_flight import Batch, InFlight
 from trioetcd.node.consensus.waiting_writes import WaitingWrites, Write
-from trioetcd.raft.types import NO_LIMIT, make
+from trioetcd.raft.types import NO_LIMIT
 from trioetcd.scheduling.fairness.flows import OWN, Client
 from trioetcd.scheduling.hangups import HELD_SECONDS
 from trioetcd.scheduling.waiters import Parked, Signal, Waiter
@@ -32,6 +32,7 @@ from trioetcd.storage.requests import (
     encode_request,
     join_proposal,
 )
+from trioetcd.util.tuples import new_tuple
 
 NOBODY: Final = 0
 """The batch ID for proposals that have no local waiters."""
@@ -117,7 +118,7 @@ class Proposals:
         encoded = encode_request(request)
         if len(encoded) >= self._checked_bytes_min:
             self._check_size(request, encoded, bounded=bounded)
-        self._waiting.append(make(Write, (request, encoded, waiter, self._clock())))
+        self._waiting.append(new_tuple(Write, (request, encoded, waiter, self._clock())))
         if not self._work.is_set:
             self._work.set()
 
@@ -188,7 +189,7 @@ class Proposals:
         self._is_probe_due = False
         batch_id = self._next_id()
         data = join_proposal(batch_id, encoded)
-        batch = make(Batch, (batch_id, term, data, self._clock(), requests, waiters, submitted_at, costs))
+        batch = new_tuple(Batch, (batch_id, term, data, self._clock(), requests, waiters, submitted_at, costs))
         self._in_flight.add(batch)
         return batch
 
@@ -211,7 +212,7 @@ class Proposals:
     def proposal_of(self, data: bytes, term: int) -> Proposal:
         """Return an entry's proposal. It is decoded, and has no local waiters, unless it is in flight here."""
         batch = self._in_flight.find(data, term)
-        return decode_proposal(data, NOBODY) if batch is None else make(Proposal, (batch.id, batch.requests))
+        return decode_proposal(data, NOBODY) if batch is None else new_tuple(Proposal, (batch.id, batch.requests))
 
     def resolve(self, batch_id: int, results: Sequence[object]) -> None:
         """Deliver an applied batch's results to its waiters. Batches from other members are ignored."""

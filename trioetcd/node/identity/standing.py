@@ -45,7 +45,7 @@ OWN_MISPLACED: Final = "the peer has recorded another data directory for this me
 _VOTES: Final = frozenset({MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
 
 
-class Yielded(Exception):
+class MustStop(Exception):
     """The member must stop, because of a verdict."""
 
     def __init__(self, stop: Stop) -> None:
@@ -87,18 +87,18 @@ class Standing:
         self._judged = machine.lineage.record
         self._furthest = 0  # the highest index that a peer of this history claims to have applied
         self._reporting_removal: set[int] = set()
-        self._verdict: LogLost | Yielded | None = None
+        self._verdict: LogLost | MustStop | None = None
         self._has_verdict = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Raise `LogLost` as soon as a peer proves that this member was rolled back, or `Yielded` after `stop`."""
+        """Raise `LogLost` as soon as a peer proves that this member was rolled back, or `MustStop` after `stop`."""
         task_status.started()
         await self._has_verdict.wait()
         assert self._verdict is not None
         raise self._verdict
 
     def stop(self, stop: Stop) -> None:
-        self._end(Yielded(stop))
+        self._end(MustStop(stop))
 
     @property
     def is_stopping(self) -> bool:
@@ -108,7 +108,7 @@ class Standing:
         """Return the conflicts and splits that `endpoint status` reports."""
         return self.conflicts.current() + self.foreign_peers.errors()
 
-    def _end(self, verdict: LogLost | Yielded) -> None:
+    def _end(self, verdict: LogLost | MustStop) -> None:
         self._verdict = self._verdict or verdict
         self._has_verdict.set()
 

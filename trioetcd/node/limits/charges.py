@@ -42,7 +42,7 @@ class Refused(ApiError):
             await self.pause()
 
 
-class Charges(Protocol):
+class CallLimiter(Protocol):
     """A member's is `node.limits.limiter.Limiter`. `name` is the RPC's, and `size_bytes` is the size of its request."""
 
     def charge(self, name: str, context: CallContext, size_bytes: int, /) -> Client:
@@ -63,7 +63,7 @@ class Charges(Protocol):
         """Wait until the caller can be identified, and return the context with which to charge and serve the call."""
 
 
-class NoCharges(Charges):
+class NoLimiter(CallLimiter):
     """For a server that leaves counting and limiting to the members behind it."""
 
     def charge(self, _: str, context: CallContext, __: int, /) -> Client:

@@ -29,7 +29,7 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.api.proto_codec import encoded_size
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext, WouldBlock
-from trioetcd.node.limits.charges import Charges, Refused, seconds_left
+from trioetcd.node.limits.charges import CallLimiter, Refused, seconds_left
 from trioetcd.node.limits.unlocking import Releases
 from trioetcd.node.limits.waiting_calls import Call, QueueFull, Ticket, WaitingCalls
 from trioetcd.scheduling.fairness.clients import Clients
@@ -54,7 +54,7 @@ _WRITES: Final = frozenset(
 """The RPCs that change keys or leases, apart from `Txn`."""
 
 
-class Limiter(Charges):
+class Limiter(CallLimiter):
     """Identifies the client of each call, and enforces its allowance."""
 
     def __init__(self, *, clients: Clients, authenticator: Authenticator) -> None:

@@ -22,7 +22,7 @@ from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.service.headers import Headers
 from trioetcd.node.service.writes import Writes
 from trioetcd.node.space.quota import Quota
-from trioetcd.scheduling.slicing import Allowance, Slices, Unfinished
+from trioetcd.scheduling.slicing import SliceBudget, Slices, Unfinished
 from trioetcd.scheduling.slicing.runner import next_slice, run_slices
 from trioetcd.scheduling.waiters import Waiter
 from trioetcd.storage.engine import EngineClosed
@@ -136,13 +136,13 @@ class KvService:
         durations = self._durations
         started = durations.clock()
         store = self._machine.store
-        allowance = Allowance(store.slice_size)
+        budget = SliceBudget(store.slice_size)
         try:
-            response = read_range(store, request, context.encoding, allowance)
+            response = read_range(store, request, context.encoding, budget)
         except ApiError:
             durations.range[False].observe(durations.clock() - started)
             raise
-        context.flow.charge(allowance.cost(store.slice_size))
+        context.flow.charge(budget.cost(store.slice_size))
         if isinstance(response, Unfinished):
             return Deferred(partial(self._continue_range, response, request, context, started))
         durations.range[True].observe(durations.clock() - started)
@@ -298,9 +298,9 @@ class KvService:
         if self._machine.standby.active and not (is_serializable(request) and (request.success or request.failure)):
             raise ApiError(*READ_ONLY)
         store = self._machine.store
-        allowance = Allowance(store.slice_size)
-        response = read_txn(store, request, allowance)
-        context.flow.charge(allowance.cost(store.slice_size) + _OPERATION_COST * count_operations(request))
+        budget = SliceBudget(store.slice_size)
+        response = read_txn(store, request, budget)
+        context.flow.charge(budget.cost(store.slice_size) + _OPERATION_COST * count_operations(request))
         if isinstance(response, Unfinished):
             return Deferred(partial(self._continue_read, response, read_txn, request, context))
         self._headers.complete(response.header)

@@ -34,7 +34,7 @@ class Services:
     election: ElectionService
     auth: AuthService
     standby: StandbyService
-    charges: Limiter
+    limiter: Limiter
     admission: Admission
 
     def method(self, rpc: Rpc) -> Method | None:

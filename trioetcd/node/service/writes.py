@@ -27,9 +27,9 @@ from trioetcd.node.calls import (
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
 from trioetcd.node.space.quota import Quota
-from trioetcd.raft.types import make
 from trioetcd.scheduling.waiters import Waiter
 from trioetcd.storage.requests import RaftRequest
+from trioetcd.util.tuples import new_tuple
 
 
 class BeginWrite(Protocol[Request_contra]):
@@ -61,8 +61,8 @@ class Writes:
         if not auth.enabled:
             # `auth enable` may precede this write in the log. A token cannot be verified now, and hides a certificate.
             if context.certificate_user and context.token is None:
-                return make(RaftRequest, (op, context.certificate_user, auth.revision))
-            return make(RaftRequest, (op, "", 0))
+                return new_tuple(RaftRequest, (op, context.certificate_user, auth.revision))
+            return new_tuple(RaftRequest, (op, "", 0))
         caller = self._authenticator.identify(context)
         try:
             auth.check_op(caller, op)

@@ -42,7 +42,7 @@ class V2Services:
         self._components = components
         self._services = services
         self._log = log
-        self.limiter = services.charges
+        self.limiter = services.limiter
         self.cluster_id = cluster_id
         self.timeout_seconds = config.request_timeout_seconds
         self.keys = V2Keys(

@@ -33,8 +33,8 @@ SLICE_SIZE: Final = SliceSize()
 UNLIMITED: Final = SliceSize(keys=sys.maxsize, records=sys.maxsize, size_bytes=sys.maxsize)
 
 
-class Allowance:
-    """The remaining read budget for the current slice."""
+class SliceBudget:
+    """How much the current slice may still read."""
 
     __slots__ = ("keys", "records", "size_bytes")
 
@@ -48,7 +48,7 @@ class Allowance:
         return self.keys <= 0 or self.records <= 0 or self.size_bytes <= 0
 
     def cost(self, size: SliceSize) -> int:
-        """Return the work done so far, as a number of records read. `size` is what the allowance began with."""
+        """Return the work done so far, as a number of records read. `size` is what the budget began with."""
         return (size.keys - self.keys) // 4 + size.records - self.records + (size.size_bytes - self.size_bytes) // 2048
 
 

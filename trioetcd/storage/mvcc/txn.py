@@ -9,7 +9,7 @@ A write has three phases:
    position, and `prev_kv` at the position before its operation.
 
 The size of a response therefore costs nothing on other members or during log replay. The `apply_` functions skip the
-third phase and return None when their `allowance` is None.
+third phase and return None when their `budget` is None.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
-from trioetcd.scheduling.slicing import UNLIMITED, Allowance, Slices, Unfinished, run_to_completion
+from trioetcd.scheduling.slicing import UNLIMITED, SliceBudget, Slices, Unfinished, run_to_completion
 from trioetcd.storage.leases import Leases
 from trioetcd.storage.mvcc.checks import KeySpans, keys_compared, tests_existence
 from trioetcd.storage.mvcc.reader import Reader, start_read
@@ -54,7 +54,7 @@ _BYTES_PER_KEY: Final = 4096
 
 
 def apply_txn(
-    store: Versions, leases: Leases, request: m.TxnRequest, allowance: Allowance | None
+    store: Versions, leases: Leases, request: m.TxnRequest, budget: SliceBudget | None
 ) -> m.TxnResponse | Unfinished[m.TxnResponse] | None:
     """Run and commit a transaction. If it raises `ApiError`, nothing has changed."""
     decisions: list[bool] = []
@@ -78,15 +78,15 @@ def apply_txn(
     if len(ops) > 1 or (counts.ranges > ranges and ops[0].request_range is None):
         counts.txns += 1
     revision = store.commit()
-    if allowance is None:
+    if budget is None:
         return None
     return start_read(
-        store, _txn_response(Reader(store, allowance), request, revision, iter(decisions), pairwise(positions))
+        store, _txn_response(Reader(store, budget), request, revision, iter(decisions), pairwise(positions))
     )
 
 
 def apply_put(
-    store: Versions, leases: Leases, request: m.PutRequest, allowance: Allowance | None
+    store: Versions, leases: Leases, request: m.PutRequest, budget: SliceBudget | None
 ) -> m.PutResponse | Unfinished[m.PutResponse] | None:
     """Run and commit a put. Unlike in a transaction, etcd checks the lease before the key."""
     if request.lease:
@@ -98,16 +98,16 @@ def apply_put(
     before = store.position
     _put(store, request)
     store.commit()
-    if allowance is None:
+    if budget is None:
         return None
     response = m.PutResponse(m.ResponseHeader(0, 0, store.revision))
     if not request.prev_kv:
         return response
-    return start_read(store, _add_previous(Reader(store, allowance), response, request.key, before))
+    return start_read(store, _add_previous(Reader(store, budget), response, request.key, before))
 
 
 def apply_delete_range(
-    store: Versions, request: m.DeleteRangeRequest, allowance: Allowance | None
+    store: Versions, request: m.DeleteRangeRequest, budget: SliceBudget | None
 ) -> m.DeleteRangeResponse | Unfinished[m.DeleteRangeResponse] | None:
     """Run and commit a deletion."""
     if request.prev_kv:
@@ -116,20 +116,20 @@ def apply_delete_range(
     _delete_range(store, request)
     after = store.position
     store.commit()
-    if allowance is None:
+    if budget is None:
         return None
-    return start_read(store, _delete_response(Reader(store, allowance), request, before, after))
+    return start_read(store, _delete_response(Reader(store, budget), request, before, after))
 
 
 def read_txn(
-    store: Versions, request: m.TxnRequest, allowance: Allowance | None = None
+    store: Versions, request: m.TxnRequest, budget: SliceBudget | None = None
 ) -> m.TxnResponse | Unfinished[m.TxnResponse]:
     """Run a read-only transaction, without going through the log. Raises COMPACTED and FUTURE_REV."""
-    return start_read(store, _read_txn(store, request, allowance or Allowance(store.slice_size)))
+    return start_read(store, _read_txn(store, request, budget or SliceBudget(store.slice_size)))
 
 
-def _read_txn(store: Versions, request: m.TxnRequest, allowance: Allowance) -> Slices[m.TxnResponse]:
-    reader = Reader(store, allowance)
+def _read_txn(store: Versions, request: m.TxnRequest, budget: SliceBudget) -> Slices[m.TxnResponse]:
+    reader = Reader(store, budget)
     revision, position = store.revision, store.position
     succeeded, ranges = True, 0
     for compare in request.compare:
@@ -191,9 +191,9 @@ def _decide(store: Versions, request: m.TxnRequest, decisions: list[bool], ops: 
 def _holds_now(store: Versions, compare: m.Compare) -> bool:
     if compare.range_end:
         store.keys_left -= keys_compared(store, compare)
-        allowance = Allowance(UNLIMITED)
-        result = run_to_completion(_holds_for_range(Reader(store, allowance), compare, store.position))
-        store.keys_left -= (UNLIMITED.size_bytes - allowance.size_bytes) // _BYTES_PER_KEY
+        budget = SliceBudget(UNLIMITED)
+        result = run_to_completion(_holds_for_range(Reader(store, budget), compare, store.position))
+        store.keys_left -= (UNLIMITED.size_bytes - budget.size_bytes) // _BYTES_PER_KEY
         return result
     rev = store.index.newest(compare.key)
     if not rev:

@@ -22,7 +22,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import background
-from trioetcd.client.core.watch import revision_of
+from trioetcd.client.operations.watch import revision_of
 from trioetcd.client.transport.grpc_watches import OpenMessages
 from trioetcd.node.calls import CallContext
 from trioetcd.scheduling.waiters import Signal

@@ -15,7 +15,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.frontend.errors import message_bytes_max
 from trioetcd.node.calls import CallContext, TwoSteps
-from trioetcd.node.limits.charges import NoCharges
+from trioetcd.node.limits.charges import NoLimiter
 from trioetcd.node.methods import Batched, Method, ServerStreaming, Unary, Watching
 from trioetcd.scheduling.slicing import SLICE_SIZE
 from trioetcd.tools.proxy.keep_alives import KeepAlives
@@ -54,7 +54,7 @@ class ProxyServices:
         self._is_ordered = is_ordered
         self._writes = PendingWrites(nursery)
         self.lease = _Leases()
-        self.charges = NoCharges()
+        self.limiter = NoLimiter()
         self.watches = Watches(
             upstream=upstream, nursery=nursery, fragment_bytes_max=message_bytes_max(max_request_bytes)
         )

@@ -15,9 +15,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.api.services import RPCS, Rpc
 from trioetcd.client import Client, EtcdError
-from trioetcd.client.core.lease import first_response
-from trioetcd.client.core.namespace import Namespace
 from trioetcd.client.errors import error_of
+from trioetcd.client.operations.lease import first_response
+from trioetcd.client.operations.namespace import Namespace
 from trioetcd.client.transport import BROKEN, CannotConnect, Untouched
 from trioetcd.client.transport.channel import Caller, Channel, LimitedWait, is_refused_without_leader
 from trioetcd.client.transport.dialer import reason_of

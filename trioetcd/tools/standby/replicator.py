@@ -23,7 +23,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.client import Compacted, Unavailable
 from trioetcd.client.blocks import background
-from trioetcd.client.core.watch import Watch
+from trioetcd.client.operations.watch import Watch
 from trioetcd.storage.changes import Changes, Diverged, Put, Revision, revision_of
 from trioetcd.tools.standby.snapshots import Position
 from trioetcd.tools.standby.source import Runtime, Source

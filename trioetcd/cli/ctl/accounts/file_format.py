@@ -26,7 +26,7 @@ from trioetcd.cli.ctl.accounts.state import Access, Accounts, Grants, Keys
 from trioetcd.cli.ctl.documents import Document, Value, quote
 from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.output.terminal import escape_text
-from trioetcd.client.core.keys import FROM_KEY, key_range, prefix_end
+from trioetcd.client.operations.keys import FROM_KEY, key_range, prefix_end
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.records import ROOT_ROLE
 

@@ -16,7 +16,14 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_ty
 
 import msgspec
 
-from trioetcd.client.core.json_codecs import UNUSABLE_TYPE, field_types, inner_types, is_model, is_record, reachable
+from trioetcd.client.operations.json_codecs import (
+    UNUSABLE_TYPE,
+    field_types,
+    inner_types,
+    is_model,
+    is_record,
+    reachable,
+)
 
 _CONTAINERS: Final = (Mapping, list, tuple, deque, set, frozenset)
 

@@ -10,16 +10,16 @@ from typing import Any, Final, TypeVar, overload
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
 from trioetcd.api.schema import check_integers
-from trioetcd.client.core.history import History, open_history
-from trioetcd.client.core.keys import LeaseId, Text, key_range, lease_id_of, to_bytes, to_enum, to_int
-from trioetcd.client.core.lease import Lease, keep_alive, open_lease, revoke_unused
-from trioetcd.client.core.scan import Scan, TypedScan
-from trioetcd.client.core.snapshot import Snapshot, open_snapshot
-from trioetcd.client.core.txn import is_read_only, mod_revision_of, put_op, txn_request
-from trioetcd.client.core.values import Pair, V, Value, check_value_type, decode_value, encode_value
-from trioetcd.client.core.watch import Watch, open_watch
 from trioetcd.client.errors import EtcdError
 from trioetcd.client.misuse import needs_with
+from trioetcd.client.operations.history import History, open_history
+from trioetcd.client.operations.keys import LeaseId, Text, key_range, lease_id_of, to_bytes, to_enum, to_int
+from trioetcd.client.operations.lease import Lease, keep_alive, open_lease, revoke_unused
+from trioetcd.client.operations.scan import Scan, TypedScan
+from trioetcd.client.operations.snapshot import Snapshot, open_snapshot
+from trioetcd.client.operations.txn import is_read_only, mod_revision_of, put_op, txn_request
+from trioetcd.client.operations.values import Pair, V, Value, check_value_type, decode_value, encode_value
+from trioetcd.client.operations.watch import Watch, open_watch
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.failures import Meaning, is_final, meaning_of
 from trioetcd.client.transport.methods import METHODS

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
-from trioetcd.client.core.json_codecs import UNUSABLE_TYPE, Codec, codec_of, encode_any, is_record
-from trioetcd.client.core.json_differences import Comparison, Difference
-from trioetcd.client.core.type_aliases import without_aliases
+from trioetcd.client.operations.json_codecs import UNUSABLE_TYPE, Codec, codec_of, encode_any, is_record
+from trioetcd.client.operations.json_differences import Comparison, Difference
+from trioetcd.client.operations.type_aliases import without_aliases
 
 _UNTYPED: Final = Codec(msgspec.json.encode, msgspec.json.decode)
 _AS_DATA: Final = Comparison(Any)

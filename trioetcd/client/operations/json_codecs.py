@@ -32,8 +32,8 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, get_args, get_or
 
 import msgspec
 
-from trioetcd.client.core.type_aliases import target_of
 from trioetcd.client.log import LOGGER
+from trioetcd.client.operations.type_aliases import target_of
 
 UNUSABLE_TYPE: Final = (TypeError, NameError, AttributeError, SyntaxError, RecursionError)
 """Raised for a type that has no decoder, or whose annotations cannot be evaluated."""

@@ -11,8 +11,8 @@ from types import UnionType
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, Protocol, cast, get_args, get_origin
 
 from trioetcd.api import messages as m
-from trioetcd.client.core.type_aliases import without_aliases
 from trioetcd.client.errors import InvalidValue
+from trioetcd.client.operations.type_aliases import without_aliases
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -67,7 +67,7 @@ def encode_value(value: object, value_type: object = None) -> bytes:
         return value.encode()
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
-    from trioetcd.client.core import json_values
+    from trioetcd.client.operations import json_values
 
     return json_values.encode(value, None if _is_raw(value_type) else value_type)
 
@@ -114,7 +114,7 @@ def _decoder(value_type: object) -> Callable[[bytes], Any]:
 def _decoder_of_class(kind: Any) -> Callable[[bytes], Any]:
     if _is_raw(kind):
         return (lambda data: kind(data.decode())) if issubclass(kind, str) else kind
-    from trioetcd.client.core import json_codecs
+    from trioetcd.client.operations import json_codecs
 
     try:
         codec = json_codecs.codec_of(kind)

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from trioetcd.api import messages as m
-from trioetcd.client.core.keys import LeaseId, Text, key_range, lease_id_of, to_bytes
-from trioetcd.client.core.values import Value, encode_value
+from trioetcd.client.operations.keys import LeaseId, Text, key_range, lease_id_of, to_bytes
+from trioetcd.client.operations.values import Value, encode_value
 
 V = TypeVar("V", int, Text, LeaseId)
 _TEXT_FIELD: Final = "value"

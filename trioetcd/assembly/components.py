@@ -108,7 +108,7 @@ class AssembledComponents(Components):
             run_blocking=environment.run_blocking,
             log=environment.log,
         )
-        self.raw_node = self._make_core()
+        self.raw_node = self._make_raw_node()
         self.leadership = Leadership(member_id=recovered.member_id, clock=trio.current_time)
         self.membership = MembershipView(
             member_id=recovered.member_id,
@@ -188,7 +188,7 @@ class AssembledComponents(Components):
             election_ticks=self._config.election_ticks,
         )
 
-    def _make_core(self) -> RawNode:
+    def _make_raw_node(self) -> RawNode:
         """Create the Raft core, starting from the state machine's applied index."""
         return RawNode(
             Config(

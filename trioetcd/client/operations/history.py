@@ -34,7 +34,6 @@ from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.api.standby import Action, StandbyRequest, StandbyResponse
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Reads, pop_nowait
-from trioetcd.client.core.watch import Watch, revision_of, rolled_back
 from trioetcd.client.errors import (
     Compacted,
     EtcdError,
@@ -44,6 +43,7 @@ from trioetcd.client.errors import (
     Unavailable,
     Unimplemented,
 )
+from trioetcd.client.operations.watch import Watch, revision_of, rolled_back
 from trioetcd.client.transport.channel import Caller
 
 _SILENCE_SECONDS: Final = 5.0

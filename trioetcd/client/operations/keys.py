@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol, TypeVar, overload
 
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import signed_lease_id
-from trioetcd.client.core.values import V
+from trioetcd.client.operations.values import V
 
 T = TypeVar("T")
 E = TypeVar("E", bound=IntEnum)

@@ -12,7 +12,7 @@ from trio.lowlevel import checkpoint_if_cancelled
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import SLICE_SECONDS, Reads, pop_nowait
-from trioetcd.client.core.values import P, Pair, V, check_value_type, decode_value
+from trioetcd.client.operations.values import P, Pair, V, check_value_type, decode_value
 
 
 class Scan(Generic[P]):

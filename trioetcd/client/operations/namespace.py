@@ -14,7 +14,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Tasks
-from trioetcd.client.core.keys import FROM_KEY, prefix_end
+from trioetcd.client.operations.keys import FROM_KEY, prefix_end
 from trioetcd.client.transport import Messages
 from trioetcd.client.transport.channel import Caller, LimitedWait
 
