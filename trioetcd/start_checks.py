@@ -35,8 +35,8 @@ from trioetcd.node.startup.marks import explain_stop
 from trioetcd.node.startup.preflight import check_environment
 from trioetcd.peer.identity.bootstrapping import ask_peers, decide_start
 from trioetcd.raft import LogLost
-from trioetcd.scheduling.waiters import cancel_at
 from trioetcd.util.error_groups import first_error, sole_error
+from trioetcd.util.stopping import until_stopped
 
 
 async def check_config(config: MemberConfig, environment: Environment) -> MemberConfig:
@@ -116,12 +116,10 @@ async def _decide(
 ) -> tuple[MemberConfig, list[Statement], Decision] | None:
     """Return the flags, the statements and the decision, or None if `stop` is set. This changes no file."""
     try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(cancel_at, stop, nursery.cancel_scope)
+        async with until_stopped(stop):
             config = await directory.resolve_flags()
             peers = await ask_peers(config, environment, directory.found)
             decision = await decide_start(config, environment, directory.found, peers)
-            nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
         error = sole_error(group)
     else:

@@ -58,10 +58,10 @@ from trioetcd.peer.errors import PeerFailure, PeerRefused
 from trioetcd.peer.identity.meetings import Meetings, visiting
 from trioetcd.peer.status import REPEAT_SECONDS
 from trioetcd.peer.timeouts import PeerTimeouts
-from trioetcd.scheduling.waiters import cancel_at
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.members import Member
 from trioetcd.storage.vacancies import is_replacement, replaces_voter
+from trioetcd.util.stopping import until_stopped
 
 
 async def replace_former_self(
@@ -77,15 +77,13 @@ async def replace_former_self(
     async with (
         answering_probes(config, environment),
         visiting(config, environment) as meetings,
-        trio.open_nursery() as nursery,
+        until_stopped(stop),
     ):
-        nursery.start_soon(cancel_at, stop, nursery.cancel_scope)
         peers = _Peers(config, environment, meetings, replacing)
         try:
             result = _joining(replacing.cluster_id, await _replace(config, peers, replacing.former, environment.log))
-        except StartRefused as refusal:  # raised outside the nursery, to avoid an ExceptionGroup
+        except StartRefused as refusal:  # raised outside the block, to avoid an ExceptionGroup
             result = refusal
-        nursery.cancel_scope.cancel()
     if isinstance(result, StartRefused):
         raise result
     return result

@@ -28,8 +28,8 @@ from trioetcd.join.membership import (
     remove,
 )
 from trioetcd.log import Logger
-from trioetcd.scheduling.waiters import cancel_at
 from trioetcd.storage.vacancies import is_replacement
+from trioetcd.util.stopping import until_stopped
 
 _REFUSED_SECONDS_MAX: Final = 60.0
 """A refusal lasts until an operator acts, and each attempt may cost the cluster a password check."""
@@ -100,8 +100,7 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
     except ValueError as error:
         raise StartRefused(f"cannot join the cluster: {error}") from error
     log.info("requesting to join the cluster", endpoints=urls)
-    async with trio.open_nursery() as waiting:
-        waiting.start_soon(cancel_at, stop, waiting.cancel_scope)
+    async with until_stopped(stop):
         try:
             async with cluster.connect() as client:
                 added = await _add(client, config, log)
@@ -112,7 +111,6 @@ async def _add_unless_stopped(cluster: Cluster, config: MemberConfig, stop: trio
             hint = f"; {cluster.login_hint}" if is_denied else ""
             where = ",".join(urls)
             raise StartRefused(f"the cluster at {where} did not accept this member: {error}{hint}") from error
-        waiting.cancel_scope.cancel()
     return added
 
 

@@ -105,9 +105,3 @@ class Parked(Waiter):
     def _abort(self, _: object) -> trio.lowlevel.Abort:
         self.is_waiting = False
         return trio.lowlevel.Abort.SUCCEEDED
-
-
-async def cancel_at(event: trio.Event, scope: trio.CancelScope) -> None:
-    """Cancel `scope` once `event` is set."""
-    await event.wait()
-    scope.cancel()

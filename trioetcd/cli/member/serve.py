@@ -42,9 +42,9 @@ from trioetcd.node.background.file_descriptors import (
 )
 from trioetcd.production.clock import PlainClock
 from trioetcd.production.first_start import has_log
-from trioetcd.scheduling.waiters import cancel_at
 from trioetcd.util.error_groups import leaves
 from trioetcd.util.gc_tuning import settle
+from trioetcd.util.stopping import until_stopped
 
 _START_ERRNOS: Final = frozenset(
     {
@@ -115,10 +115,8 @@ async def _run_with_own_entry(
 ) -> None:
     from trioetcd.cli.member.own_peer_urls import with_own_entry  # noqa: PLC0415 # rarely needed
 
-    async with trio.open_nursery() as lookups:
-        lookups.start_soon(cancel_at, stop, lookups.cancel_scope)
+    async with until_stopped(stop):
         config = await with_own_entry(config, log=log)
-        lookups.cancel_scope.cancel()
     if not stop.is_set():
         await run_production_member(config, log=log, stop=stop, task_status=task_status)
 
@@ -192,10 +190,8 @@ async def run_production_member(
     if config.discovery is not None and not has_log(config.wal_directory):
         from trioetcd.cli.discovery.first_start import discover  # noqa: PLC0415 # rarely needed
 
-        async with trio.open_nursery() as discovery:
-            discovery.start_soon(cancel_at, stop, discovery.cancel_scope)
+        async with until_stopped(stop):
             config = await discover(config, log=log)
-            discovery.cancel_scope.cancel()
         if stop.is_set():
             return
     if config.memory_mlock:
