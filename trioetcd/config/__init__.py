@@ -2,6 +2,8 @@
 
 `flags` defines the flags, `sources` resolves their precedence, and `file` reads YAML. `build` converts the resulting
 strings to a `MemberConfig`, which `member` defines and validates. `url` and `values` parse individual values.
+
+Read `member.py` first, because the rest of the server sees only its result.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
-"""The client-facing server: listeners, connections, and adapters from HTTP to the service layer.
+"""Serves clients: accepts their connections, decodes their requests, and calls the services in `node/service/`.
 
-`build_routes` creates the routing table, and `ClientListener` serves it.
+`ClientListener` accepts a connection, and `connection.py` hands it to `grpc/` or `http/` by its first bytes. Those
+packages only decode and encode. Everything that the protocols have in common is here: `unary_calls.py` runs a call that
+has one response, and `pump.py` runs a stream.
+
+Read DESIGN.md, and then `unary_calls.py`. `v2/` and `ui/` are optional features.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Most values are read from the member at each scrape (`MetricsSource`), so a coun
 Only durations are recorded as they happen (`Durations`).
 
 Each member has its own registry, so several members can share a process.
+
+Read `source.py` first, and then `families.py`, which gives each value its name.
 """
 
 from __future__ import annotations

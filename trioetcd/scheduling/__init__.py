@@ -1,1 +1,9 @@
-"""How work shares a member's one core: waiting without a task, slices, and fairness among clients."""
+"""Shares a member's one CPU core among its requests and clients.
+
+Nothing may block the event loop, so `slicing/` splits large work into slices. No client may crowd out the others, so
+`fairness/` makes them take turns. Waking a task costs a large part of a small request, so `waiters.py` lets a call wait
+for its result without one.
+
+Read `waiters.py` first, because every write passes through a `Waiter`. You can skip the rest until you ask what happens
+under load.
+"""

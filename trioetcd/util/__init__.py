@@ -1,1 +1,1 @@
-"""Small helpers that import nothing else from trioetcd."""
+"""Small helpers that import nothing else from trioetcd. Each stands alone, so open one when an import leads here."""

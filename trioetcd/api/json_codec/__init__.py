@@ -1,4 +1,9 @@
-"""The entry point of the JSON codec, which is compatible with etcd's gateway."""
+"""Converts messages to and from JSON, as etcd's gateway does. This module is the entry point.
+
+Encoders are generated for each message class (`encoder.py`). `decoder.py` first tries a generated decoder, which
+handles ordinary requests quickly. Unusual or invalid input goes to `general.py`, which accepts all that etcd accepts,
+works in slices, and explains each error.
+"""
 
 from __future__ import annotations
 

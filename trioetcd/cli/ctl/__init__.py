@@ -5,4 +5,6 @@
     output/         simple, json, fields, table and protobuf output
 
 The commands use only etcd's public API, so they work with any etcd v3 server.
+
+Read `command.py` first, and then `keys.py` for typical commands.
 """

@@ -1,4 +1,8 @@
-"""Process-level support for members and commands: signals, systemd, memory settings and log files."""
+"""The parts of a member or a command that affect the whole process: signals, systemd, memory settings and log files.
+
+They are here, and not in the member, because a program that embeds a member keeps control of its own process. The
+modules are mostly independent. `cli/member/serve.py` shows where a server uses each.
+"""
 
 from typing import Final
 

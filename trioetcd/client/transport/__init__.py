@@ -1,4 +1,11 @@
-"""Connections, failover and retries. This module defines the interface and errors that JSON and gRPC share."""
+"""Gets each call to a member that can serve it: connections, failover, retries and logins.
+
+`channel.py` chooses an endpoint and repeats a failed call if that is safe, which `failures.py` decides. Read those two
+first. Each endpoint has a `Link`, which speaks gRPC or, where that is unavailable, JSON. `trial.py` decides when a
+connection that has gone quiet should be left.
+
+This module defines the interface and the errors that both protocols share.
+"""
 
 from __future__ import annotations
 

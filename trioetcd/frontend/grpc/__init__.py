@@ -1,4 +1,9 @@
-"""The gRPC front end. It uses the same services as the JSON front end."""
+"""Serves gRPC, the protocol of etcd's clients, on the HTTP/2 state machine in `net/http2/`.
+
+One `GrpcSession` serves each connection, so read `session.py` first. It looks up each request's path in `methods.py`,
+and passes the call to `unary.py` or `streaming.py`. Responses leave through `output.py`, in one write per event loop
+iteration. `backpressure.py` bounds the memory that a client can hold by not reading, or by not finishing its requests.
+"""
 
 from __future__ import annotations
 

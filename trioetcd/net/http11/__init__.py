@@ -1,7 +1,7 @@
 """An HTTP/1.1 client and server for Trio streams. Only this package imports h11.
 
-`ServerConnection` and `ClientConnection` each drive one connection. A `Reaper` enforces server timeouts. The server is
-fastest on a `LeanSocketStream` with an `EpollReader`.
+`ServerConnection` and `ClientConnection` each drive one connection, so read those first. A `Reaper` enforces server
+timeouts. The server is fastest on a `LeanSocketStream` with an `EpollReader`.
 
 As in h11, the *head* of a message is its request line or status line plus its headers.
 """

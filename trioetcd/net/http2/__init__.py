@@ -4,6 +4,8 @@ The obvious choice is h2. Receiving and answering one unary gRPC call takes it a
 a linearizable read, and takes this package 5 µs. Most of the difference is HPACK: we announce a table size of 0, so a
 header block always means the same and is decoded once for all connections. grpcio is no alternative, because it runs
 its own threads and cannot share a port with HTTP/1.1. The tests use both as independent clients.
+
+Read `frames.py` first, and then `connection.py` for the server's side of a connection, or `client.py` for the client's.
 """
 
 from __future__ import annotations

@@ -9,4 +9,6 @@
 
 Connections use pyOpenSSL, because the standard `ssl` module has no verification callback and so cannot accept the
 certificates that etcd accepts. pyOpenSSL is slow to import, so `contexts` is imported only when TLS is configured.
+
+Read `session.py` first for the protocol, or `verification.py` for the rules about certificates.
 """

@@ -1,1 +1,9 @@
-"""Authentication: tokens, passwords, and the permission each RPC needs. The replicated part is `storage.auth`."""
+"""Authentication and authorization: who is calling, and whether that user may make the call.
+
+Users and roles are replicated state, in `storage/auth/`. This package has the part that each member does by itself. A
+login checks a password and returns a token, which is either random and kept in memory, or a signed JWT.
+`authenticator.py` turns a later call's token or certificate into a user, and applies the RPC's row of `rules.py`. Read
+those two first.
+
+DESIGN.md covers only `founding.py`, which lets a new cluster require a login from its first request.
+"""

@@ -1,1 +1,5 @@
-"""Helpers that describe a member's activity: slow operations, tasks, CPU profiles and request summaries."""
+"""Describes what a member is doing, for an operator who is debugging it.
+
+These modules produce the text of log lines and debug pages, and never affect a request. They are independent of each
+other. `task_tree.py` renders `/debug/tasks`. Continuous measurements are in `node/monitoring/`.
+"""

@@ -1,1 +1,9 @@
-"""A running member's standing among its peers: which of them share its history, and whether it may keep serving."""
+"""Keeps a wiped, copied or restored member from splitting its cluster.
+
+Raft assumes that a member never forgets what it has saved, but operators replace disks and restore backups. Each data
+directory therefore has a random ID, which the cluster records (`announcer.py`). `standing.py` refuses a peer whose IDs
+contradict this member's. `survey.py` then exchanges full statements with that peer, and the table in `rules.py` decides
+which of the two must stop.
+
+Read the first section of DESIGN.md first. None of this is needed to understand Raft.
+"""

@@ -1,4 +1,8 @@
-"""Observability: metrics, status overviews, audit logs, traces and slow request logs.
+"""Reports what a member does: metrics, status overviews, the audit log, traces and slow requests.
 
-Disabled observers add no per-call overhead.
+State is read on demand: `metrics.py` and `overview.py` collect the components' `status()` values when a page is
+requested. Calls are reported as they finish: `calls.py` passes each to the observers that flags have enabled, such as
+the audit log and tracing. A disabled observer costs a call nothing.
+
+Read `member_view.py` first. It is all that the front ends see of a member, apart from its services.
 """

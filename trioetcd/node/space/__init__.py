@@ -1,8 +1,9 @@
 """The limits on a member's space, and how it reclaims space.
 
-`quota` enforces the configured limit on data in use with the NOSPACE alarm. `quota_monitor` warns as usage approaches
-it, and disarms the alarm once usage has fallen. `disk_monitor` warns when the disks, which other programs also use, are
-almost full. `defragment` returns the space of compacted history to the disk; `offline` does so for a stopped member.
-`memory_monitor` warns before the index outgrows the memory. `quota_compaction` and `memory_compaction` implement
-`--compact-when-full`.
+Three things can run out. The *quota* limits the data in use: `quota.py` raises the NOSPACE alarm, which stops writes,
+and `quota_monitor.py` warns before that and disarms the alarm afterward. `disk_monitor.py` watches the *disks*, which
+other programs also use. `memory_monitor.py` warns before the index outgrows the *memory*. Read `quota.py` first.
+
+`node/compaction/` frees quota and memory. `defragment.py` then returns the space to the disk, and `offline.py` does so
+for a stopped member.
 """

@@ -12,4 +12,6 @@ A client that is alone gets every iteration and every turn at a lock. Its window
 cannot pass those in the log. Work is counted rather than timed, which keeps simulations repeatable.
 
 The operator can also see each client's load (`clients.py`, `ranking.py`), and limit or block a client (`limits.py`).
+
+Read `flows.py` first, which defines clients, flows and the unit of work.
 """

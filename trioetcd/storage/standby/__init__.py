@@ -3,6 +3,8 @@
 `states` defines the states and their transitions, and `component` applies the `commands` of the Standby RPC. `resync`
 builds a new engine from a snapshot of the source, and `votes` decides whether the members install it. `notes` holds the
 state that is not hashed, and `compatibility` converts to and from the formats of earlier releases.
+
+Read `states.py` first.
 """
 
 from __future__ import annotations

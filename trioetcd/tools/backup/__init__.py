@@ -5,4 +5,6 @@
 `job.py` schedules the snapshots, and `archive.py` defines the format. `trioetcd.tools.standby` supplies the replicator.
 `audit.py` checks that the recorded files still exist. `survey.py`, `selection.py`, `verification.py` and `changelog.py`
 read generations for the other commands. `claim.py` and `takeover.py` handle a second backup on the same destination.
+
+Read DESIGN.md first, and then `job.py`.
 """

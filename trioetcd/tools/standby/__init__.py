@@ -6,4 +6,6 @@
 to promote, and `fence` stops the source's writes. `storage/standby/states.py` defines the states that they all act on.
 
 `compatibility` has the exceptions for earlier releases. `trioetcd.tools.backup` reuses `source` and `replicator`.
+
+Read `replicator.py` first.
 """
