@@ -59,8 +59,13 @@ _MAY_LAG: Final = "the revision may be committed but not applied here yet"
 class KvService:
     """Serves reads from the local store and replicates writes through Raft.
 
-    The `begin_*` and `finish_*` methods are the inline forms of frequent calls (see `node.calls.TwoSteps`). A call
-    that must wait before it can begin raises `WouldBlock`. Its async form then waits, and passes `has_waited`.
+    `put` looks like the way in, but an ordinary put never runs it. The front end calls `begin_put`, which queues the
+    request for Raft and returns. Once the entry is applied, the applier's task calls `finish_put` and responds. The
+    call thus needs no task of its own, which would cost a large part of a small request (`node/calls.py`). Ranges,
+    deletions and transactions work in the same way.
+
+    The async methods run the same two steps for a caller that has a task. That includes a call that must wait before it
+    can begin: its first step raises `WouldBlock`, and its async method then waits and passes `has_waited`.
     """
 
     def __init__(
