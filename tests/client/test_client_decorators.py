@@ -20,6 +20,7 @@ from tests.client.blocks import BLOCKS
 from tests.client.flavors import FLAVORS, PATIENCE_SECONDS, Blocking, for_each_client
 from trioetcd import embed
 from trioetcd.client import LeaseLost, LockTimeout
+from trioetcd.client.recipes import lock_attempt
 from trioetcd.embed import aio as aio_embed
 from trioetcd.embed import blocking as blocking_embed
 from trioetcd.storage.disk.filesystem import DirectoryInUse
@@ -520,7 +521,35 @@ def test_a_decorated_call_waits_for_an_acquisition_that_another_thread_can_relea
 
 @pytest.mark.slow(quick_cases=1)
 @for_each_client
-async def test_nested_readers_are_refused_only_behind_a_writer(flavor, etcd):
+async def test_a_nested_reader_waits_for_a_writer_that_gives_up(flavor, etcd, client):
+    lease = client.lease_grant(60).ID
+
+    def give_up():
+        while client.get("l/read/", prefix=True).count < 2 and not has_ended.is_set():
+            pass
+        has_ended.wait(0.2)
+        client.lease_revoke(lease)
+
+    async with flavor.connect(etcd.endpoints) as own:
+        reader, writer, has_ended = bare(own.read_lock("l")), threading.Thread(target=give_up), threading.Event()
+
+        @reader
+        async def outer():
+            await own.put(f"l/write/{lease:x}", "", lease=lease)
+            writer.start()
+            try:
+                return await finish(reader(define("coroutine", lambda: "done")))
+            finally:
+                has_ended.set()
+                writer.join()
+
+        assert await outer() == "done"
+
+
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_nested_readers_are_refused_only_behind_a_writer(flavor, etcd, monkeypatch):
+    monkeypatch.setattr(lock_attempt, "_WRITER_SECONDS", 0.01)
     async with flavor.connect(etcd.endpoints) as client:
         reader = bare(client.read_lock("l"))
         inner = partial(finish, reader(define("coroutine", lambda: "done")))

@@ -34,11 +34,15 @@ async def open_lock(
     lease: AbstractAsyncContextManager[Lease],
     timeout: float | None,
     deadline: float,
-    may_wait: bool = True,
+    queue_seconds: float = math.inf,
 ) -> AsyncIterator[Lock]:
-    """Hold a lock, and keep its lease alive, for the duration of the block. `timeout` expires at `deadline`."""
+    """Hold a lock, and keep its lease alive, for the duration of the block. `timeout` expires at `deadline`.
+
+    `queue_seconds` also limits the wait for other holders, but not for the cluster's responses.
+    """
+    queue_deadline = min(deadline, trio.current_time() + queue_seconds)
     with expecting_responses(queue.channel, deadline, f"a lock with timeout={timeout}") as acquiring:
-        async with lease as kept, queue.own(kept, b"", deadline=deadline if may_wait else -math.inf) as place:
+        async with lease as kept, queue.own(kept, b"", deadline=queue_deadline) as place:
             acquiring.deadline = math.inf
             if acquiring.cancel_called:  # too late to lift the deadline
                 await trio.lowlevel.checkpoint()

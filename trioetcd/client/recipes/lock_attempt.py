@@ -17,6 +17,8 @@ from trioetcd.client.recipes.lock import Lock, open_lock
 from trioetcd.client.recipes.timeouts import check_timeout, deadline_after
 
 REENTERED: Final = "this lock is not reentrant, and the caller is already inside its `with` block"
+_WRITER_SECONDS: Final = 10.0
+"""How long a nested reader waits behind a writer, which waits for the outer reader but may have a timeout."""
 
 
 class Turns:
@@ -81,7 +83,7 @@ class Attempt:
         self.blocks: Final = turns.blocks
         """The acquisitions that hold the object, or a copy of it for a decorated call, in a `with` block."""
         self._turns = turns
-        self._may_wait = True
+        self._queue_seconds = math.inf
         self._timeout = timeout
         self._lock: Lock | None = None
         self._keeps_turn = False
@@ -106,7 +108,7 @@ class Attempt:
         if self._timeout in (None, math.inf):
             if not self._turns.is_shared:
                 raise RuntimeError(REENTERED)
-            self._may_wait = False
+            self._queue_seconds = _WRITER_SECONDS
 
     @asynccontextmanager
     async def hold(self, *, keeps_turn: bool) -> AsyncIterator[Lock]:
@@ -117,7 +119,7 @@ class Attempt:
         try:
             lease = turns.replace_lease()
             async with open_lock(
-                queue=turns.queue, lease=lease, timeout=timeout, deadline=deadline, may_wait=self._may_wait
+                queue=turns.queue, lease=lease, timeout=timeout, deadline=deadline, queue_seconds=self._queue_seconds
             ) as lock:
                 self._keeps_turn, self._lock = keeps_turn, lock
                 try:
@@ -125,7 +127,7 @@ class Attempt:
                 finally:
                     self._has_exited = True
         except LockTimeout:
-            if self._may_wait or self._lock is not None:
+            if self._queue_seconds == math.inf or self._lock is not None:
                 raise
             raise RuntimeError(REENTERED) from None
         finally:
