@@ -9,10 +9,16 @@ from statistics import mean
 
 import pytest
 import trio
+from trio.testing import lockstep_stream_pair
 
 from tests.harness.transfer import waits_beside
+from tests.net.http2.rig import split
 from tests.node.distance import distant_cluster
+from trioetcd.api import messages as m
 from trioetcd.client import connect
+from trioetcd.client.transport.grpc_transport import GrpcConnection
+from trioetcd.client.transport.methods import METHODS
+from trioetcd.net.http2 import frames
 from trioetcd.testing.cluster import MemoryCluster
 
 pytestmark = pytest.mark.slow
@@ -99,6 +105,26 @@ async def test_a_renewal_overtakes_the_queued_puts_of_its_client(autojump_clock,
         for _ in range(3):
             await trio.sleep(0.5)
             assert await seconds_of(client.lease_keep_alive(lease)) < seconds_max
+
+
+async def test_a_queued_request_is_never_idle_for_long(autojump_clock):
+    """nginx resets a stream whose body is idle for a minute."""
+    near, far = lockstep_stream_pair()
+    connection = GrpcConnection(near, scheme="http", authority="proxy")
+    window = frames.settings({frames.Setting.INITIAL_WINDOW_SIZE: MB}) + frames.window_update(0, 100 * MB)
+    put = partial(connection.call, METHODS[m.PutRequest], m.PutRequest(key=b"k", value=bytes(900_000)), None)
+    received = b""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(far.send_all, window)
+        await nursery.start(connection.run)
+        nursery.start_soon(put)
+        nursery.start_soon(put)
+        while trio.current_time() < 20:
+            received += await far.receive_some(30_000)
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    sent = split(received.removeprefix(frames.PREFACE))
+    assert len([payload for kind, _, stream_id, payload in sent if (kind, stream_id) == (frames.DATA, 3)]) >= 2
 
 
 async def test_the_window_for_uploads_falls_back_when_the_link_slows_down(autojump_clock):
