@@ -21,7 +21,8 @@ from trio.testing import wait_all_tasks_blocked
 from tests.client.flavors import FLAVORS, PATIENCE_SECONDS
 from tests.client.operations import CALLS, OPERATIONS
 from trioetcd.client import aio, blocking_runner
-from trioetcd.client.thread import Block, TrioThread, Work, wait_any
+from trioetcd.client.result import wait_any
+from trioetcd.client.thread import Block, TrioThread, Work
 from trioetcd.testing.server import MemoryServer
 
 STEPS = ["queued", "running", "finished"]

@@ -18,7 +18,8 @@ import trio
 
 from tests.client.late_answers import answer_when_cancelled
 from trioetcd.client import LeaseLost, aio, aio_runner
-from trioetcd.client.thread import Result, TrioThread, wait_any
+from trioetcd.client.result import Result, wait_any
+from trioetcd.client.thread import TrioThread
 from trioetcd.embed.blocking import embed
 from trioetcd.testing.server import MemoryServer
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import subprocess
@@ -10,10 +11,11 @@ import threading
 from contextlib import contextmanager
 from pathlib import Path
 
+import freezegun
 import pytest
 
 from tests.client.flavors import PATIENCE_SECONDS, for_each_client
-from trioetcd.client import log
+from trioetcd.client import aio, log
 from trioetcd.embed.blocking import embed
 from trioetcd.testing.server import MemoryServer
 
@@ -122,6 +124,48 @@ async def test_a_slow_handler_has_received_every_record_in_order_once_the_client
         assert [f"k/{number}" in message for number, message in enumerate(messages[1:])] == [True] * 5
 
 
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_a_call_returns_after_its_records_have_been_emitted(flavor, etcd, monkeypatch):
+    """Tests read `caplog` right after a call."""
+    monkeypatch.setattr(log, "CALL_SECONDS", PATIENCE_SECONDS)  # for a busy machine
+    modules = []
+
+    def emit(record):
+        threading.Event().wait(0.1)
+        modules.append(record.module)
+
+    with handling(emit):
+        async with flavor.connect(etcd.endpoints) as client:
+            await client.put("k", "no number")
+            assert modules == ["contact"]
+            async with client.mirror("k", value_type=int):
+                assert modules == ["contact", "mirror"]
+
+
+@pytest.mark.slow
+def test_an_asyncio_client_closes_while_the_clock_of_its_loop_is_frozen(etcd):
+    records, is_closing = [], threading.Event()
+
+    def emit(record):
+        is_closing.wait(PATIENCE_SECONDS)
+        threading.Event().wait(0.3)
+        records.append(record)
+
+    async def main():
+        with handler.lock:  # so that the call does not wait for its record
+            await (await context.__aenter__()).get("k")
+        is_closing.set()
+        await context.__aexit__(None, None, None)
+
+    context = aio.connect(etcd.endpoints)
+    thread = threading.Thread(target=asyncio.run, args=[main()], daemon=True)
+    with handling(emit) as handler, freezegun.freeze_time("2001-01-01"):
+        thread.start()
+        thread.join(PATIENCE_SECONDS)
+        assert (thread.is_alive(), len(records)) == (False, 1)
+
+
 def test_levels_and_disabled_loggers_apply(etcd, monkeypatch):
     records = []
     with handling(records.append):
@@ -159,6 +203,30 @@ def test_a_handler_whose_every_write_causes_a_record_comes_to_an_end(etcd):
         for _ in range(20):
             log.flush()
     assert messages == ["started", *["connected"] * 4]
+
+
+def test_a_handler_that_writes_keys_loses_no_records_of_another_client(etcd, monkeypatch):
+    monkeypatch.setattr(log, "CALL_SECONDS", 0)
+    messages, has_written, may_return = [], threading.Semaphore(0), threading.Semaphore(0)
+
+    def emit(record):
+        messages.append(record.getMessage())
+        writer.put("log", messages[-1])
+        has_written.release()
+        may_return.acquire(timeout=PATIENCE_SECONDS)
+
+    with etcd.connect() as writer, etcd.connect() as client:
+        client.put("k", "no number")
+        writer.get("k")
+        log.flush()
+        with handling(emit):
+            for number in range(8):  # each record arrives while the handler has the previous one
+                with client.mirror("k", value_type=int):
+                    if number:
+                        may_return.release()
+                    assert has_written.acquire(timeout=PATIENCE_SECONDS)
+            may_return.release()
+    assert len(messages) == 8
 
 
 def test_a_failing_handler_is_reported_and_stops_neither_the_client_nor_later_records(etcd, capsys):

@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from trioetcd.client.thread import Result, wait_any
+from trioetcd.client.result import Result, wait_any
 
 
 def current_task() -> object:

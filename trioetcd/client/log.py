@@ -4,8 +4,10 @@ The caller of a blocking client may hold such a lock: a handler's in `emit`, or 
 `getLogger` and `isEnabledFor` take the latter. So the client's thread only creates records. It queues them for a second
 thread, which calls the handlers and exits once the queue is empty. The Trio client logs directly.
 
+A call waits briefly for the queued records, so that a test can read them once it returns. Closing waits longer.
+
 A handler may call a client, and that call may cause another record. Each record therefore has a generation, which is
-one more than that of the record whose handler was using a client at the time. Late generations are dropped.
+one more than that of the record whose handler was using its client at the time. Late generations are dropped.
 
 Finalizers and signal handlers may close a client at any point, so nothing here blocks on a lock.
 """
@@ -17,14 +19,15 @@ import logging
 import os
 import sys
 import threading
-import time
 from collections import deque
 from collections.abc import Iterator
 from contextvars import copy_context
 from typing import Any, Final
 
+from trioetcd.client.result import Result, wait_any
+
 RECORDS_MAX: Final = 10_000
-POLL_SECONDS: Final = 0.002
+CALL_SECONDS: Final = 0.25
 BRIEF_SECONDS: Final = 1.0
 _STALL_SECONDS: Final = 10.0
 """How long closing waits for one record. Its handler may need a lock of the application that the caller holds."""
@@ -43,8 +46,13 @@ class _Queued:
         self.generation = generation
         self.context = copy_context()  # filters and handlers read the current trace from it
         self.dropped = 0  # the records that this one reports as dropped
-        self.has_used_client = False
-        self.is_emitted = False
+        self.used_threads: set[int | None] = set()  # of the clients that its handlers have called
+        self.emitted: Result[None] = Result()
+
+    def may_have_caused(self, record: logging.LogRecord) -> bool:
+        """Call this in the record's thread. At DEBUG, an embedded member also logs the calls of other clients."""
+        used = self.used_threads
+        return threading.get_ident() in used or (bool(used) and record.levelno <= logging.DEBUG)
 
 
 class _ThreadRole(threading.local):
@@ -88,10 +96,11 @@ class _Relay:
     def __init__(self) -> None:
         self._queue: deque[_Queued] = deque()  # a record stays until it has been emitted
         self._turn = threading.Lock()  # held by the thread that emits
+        self._awaited: Result[None] | None = None  # the last that `pending` returned
 
     def put(self, logger: logging.Logger, record: logging.LogRecord) -> None:
         cause, last = self._at(0), self._at(-1)
-        generation = cause.generation + 1 if cause is not None and cause.has_used_client else 0
+        generation = cause.generation + 1 if cause is not None and cause.may_have_caused(record) else 0
         if generation > _GENERATION_MAX:
             return
         if last is None or len(self._queue) < RECORDS_MAX:
@@ -106,25 +115,29 @@ class _Relay:
         if self._turn.acquire(blocking=False):
             try:
                 threading.Thread(target=self._emit_all, name="trioetcd log", daemon=True).start()
-            except RuntimeError:  # as during interpreter shutdown; the next record or `polls` tries again
+            except RuntimeError:  # as during interpreter shutdown; the next record or `waits` tries again
                 self._turn.release()
 
-    def polls(self, seconds: float) -> Iterator[None]:
-        if (last := self._at(-1)) is None or THREAD.runs_client or THREAD.emitting is not None or sys.is_finalizing():
+    def pending(self) -> Result[None] | None:
+        if not self._queue or (last := self._at(-1)) is None or not _may_wait() or _is_blocked_by_caller(last):
+            return None
+        if self._awaited is not None and not self._awaited.is_done:
+            return None  # a slow handler must not delay every call
+        self._awaited = last.emitted
+        return last.emitted
+
+    def waits(self, seconds: float) -> Iterator[tuple[Result[None], float]]:
+        if (last := self._at(-1)) is None or not _may_wait():
             return
         if _is_held(getattr(logging, "_lock", None)):  # few handlers need it
             seconds = min(seconds, BRIEF_SECONDS)
-        current, waited_seconds = None, 0.0
-        while not last.is_emitted and waited_seconds < seconds:
-            if (first := self._at(0)) is not current:
-                current, waited_seconds = first, 0.0
-            if first is not None and _is_blocked_by_caller(first):
-                return
+        while not last.emitted.is_done and (first := self._at(0)) is not None and not _is_blocked_by_caller(first):
             if self._turn.acquire(blocking=False):
                 self._emit_all()
             else:
-                yield
-                waited_seconds += POLL_SECONDS
+                yield first.emitted, seconds
+                if not first.emitted.is_done:
+                    return
 
     def _at(self, index: int) -> _Queued | None:
         try:
@@ -154,7 +167,7 @@ class _Relay:
         finally:
             THREAD.emitting = None
             self._queue.popleft()
-            queued.is_emitted = True
+            queued.emitted.set(None)
 
 
 _RELAYS: Final[dict[int, _Relay]] = {}
@@ -163,6 +176,10 @@ _RELAYS: Final[dict[int, _Relay]] = {}
 
 def _relay() -> _Relay:
     return _RELAYS.get(os.getpid()) or _RELAYS.setdefault(os.getpid(), _Relay())
+
+
+def _may_wait() -> bool:
+    return not THREAD.runs_client and THREAD.emitting is None and not sys.is_finalizing()
 
 
 def _is_blocked_by_caller(queued: _Queued) -> bool:
@@ -185,16 +202,21 @@ def _is_held(lock: Any) -> bool:
     return True
 
 
-def polls(seconds: float = _STALL_SECONDS) -> Iterator[None]:
-    """Yield until the records that are queued now have been emitted. Sleep for `POLL_SECONDS` each time.
+def pending() -> Result[None] | None:
+    """Return the emission of the newest record, if a call should wait for it. Wait for at most `CALL_SECONDS`."""
+    return _relay().pending()
+
+
+def waits(seconds: float = _STALL_SECONDS) -> Iterator[tuple[Result[None], float]]:
+    """Yield results to wait for, each with its timeout, until the records that are queued now have been emitted.
 
     This ends early if the caller blocks a record, or if one record takes more than `seconds`.
     """
-    return _relay().polls(seconds)
+    return _relay().waits(seconds)
 
 
 @atexit.register  # after `logging` has registered its own hook, so this runs before the handlers are closed
 def flush(seconds: float = _STALL_SECONDS) -> None:
-    """Block during `polls`."""
-    for _ in polls(seconds):
-        time.sleep(POLL_SECONDS)
+    """Block during `waits`."""
+    for emitted, timeout in waits(seconds):
+        wait_any([emitted], timeout)
