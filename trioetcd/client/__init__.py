@@ -15,6 +15,10 @@ async def main() -> None:
 
 trio.run(main)
 ```
+
+In the source, read `client.py` first. It joins three layers: `recipes/` builds locks and queues from the calls in
+`operations/`, which `transport/` gets to a member. `facade.py` explains how the asyncio and blocking clients wrap this
+one.
 """
 
 from trioetcd.api.messages import EventType, FilterType, SortOrder, SortTarget

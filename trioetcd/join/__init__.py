@@ -4,6 +4,6 @@ A new member is first added as a learner, which receives the log but does not vo
 up, so a member that never starts cannot cost the cluster its quorum. `membership.py` has those two steps as calls of
 the client, and `member.py` runs a member through them. Read those first.
 
-A replacement removes the former member before it adds the new one. The cluster's side of all these changes is
-`node/reconfig/`.
+`replace.py` removes the former member last, or first if it is down or a learner. The cluster's side of all these
+changes is `node/reconfig/`.
 """

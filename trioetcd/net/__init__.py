@@ -1,5 +1,6 @@
 """Network protocols, independent of etcd's API.
 
-`sockets/` opens and reads connections, and `tls/` secures them. `http11/` and `http2/` run on top of either. The front
-end, the peers and the client all use these packages. Each has its own introduction.
+`sockets/` opens and reads connections, and `tls/` secures them. `http11/` runs on top of either. `http2/` has no I/O,
+so its callers move its bytes. The front end and the client use all four, and the peers all but HTTP/2. Each has its own
+introduction.
 """

@@ -1,5 +1,8 @@
 """Forwarding of proposals from a follower to the leader (thesis 6.2).
 
+A *proposal* is a write that is not in the log yet. Only the leader appends, so a follower sends its proposals there in
+a PROP message. The entry returns in an ordinary append, and the follower responds to its client once it has applied it.
+
 A forwarded proposal can be lost, delayed or duplicated, and its sender receives no response. With
 `Config.first_forward_number`, which the server always sets, the sender can still learn from the log that a proposal
 will never commit:

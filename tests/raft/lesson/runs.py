@@ -139,10 +139,11 @@ def old_entry() -> Story:
     story.restart(1)
     story.elect(1)
     story.show_logs(
-        "Member 1 appended x in term 1 and crashed. Member 3 won term 2 with member 2's vote,\n"
-        "appended an entry and crashed. Member 1 has restarted and won term 3, also with member 2's vote."
+        "Member 1 led term 1, and appended x. Member 3 then won term 2 with member 2's vote, and appended its\n"
+        "empty entry. Each crashed before its entry reached anyone. Member 1 has restarted and won term 3,\n"
+        "also with member 2's vote."
     )
-    with story.scene("It repairs member 2's log. Entry x is so large that it fills a message.", *APPENDS):
+    with story.scene("It repairs member 2's log. Entry x fills a message, so t3:- must wait for the next.", *APPENDS):
         story.settle(until=lambda: story.member(1).node.status().progress[2].match == 2)
     story.show_logs("Entry x is now on a majority, but the leader does not commit it.")
     assert _applied(story, 1) == b""
@@ -151,7 +152,7 @@ def old_entry() -> Story:
 
 def old_entry_lost() -> Story:
     story = old_entry().continued()
-    with story.scene("First ending: member 1 crashes now. Member 3 restarts and campaigns.", *VOTES):
+    with story.scene("First ending: member 1 crashes now. Member 3 restarts, learns of term 3, and campaigns.", *VOTES):
         story.crash(1)
         story.restart(3)
         story.elect(3)
@@ -171,7 +172,7 @@ def old_entry_committed() -> Story:
     story.restart(3)
     story.time_out(3)  # its first attempt only teaches it the current term
     story.settle()
-    with story.scene("Then it crashes. Member 3 restarts and campaigns.", *PRE_VOTES, *VOTES):
+    with story.scene("Then it crashes. Member 3 restarts, learns of term 3, and campaigns.", *PRE_VOTES, *VOTES):
         story.time_out(3)
         story.settle()
     story.show_logs()

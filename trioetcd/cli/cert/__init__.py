@@ -1,5 +1,5 @@
 """`trioetcd cert`: a small certificate authority for a cluster and its clients.
 
-Each command in `commands.py` loads the CA from its directory (`directory.py`), has `issuing.py` sign a certificate, and
-saves the result.
+Read `commands.py` first. A command that creates or renews a certificate has `issuing.py` sign it, and saves it in the
+layout that `directory.py` defines.
 """

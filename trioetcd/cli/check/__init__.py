@@ -1,4 +1,5 @@
 """The `check` commands, which load-test a running cluster as etcdctl's do.
 
-`group.py` defines the group. `perf.py` and `datascale.py` each run one of the workloads in `load.py`.
+`perf.py` and `datascale.py` are the two commands, and `load.py` has the setup and cleanup that they share. Read
+`perf.py` first. `group.py` joins them, and passes `check DIR` on to `cli/files/`.
 """

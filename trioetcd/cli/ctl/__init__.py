@@ -4,7 +4,8 @@
     command.py      wraps an async function with a connection, a timeout and exit codes
     output/         simple, json, fields, table and protobuf output
 
-The commands use only etcd's public API, so they work with any etcd v3 server.
+The commands use etcd's public API, so they work with any etcd v3 server. Only a few, such as `top --clients`, need
+trioetcd.
 
 Read `command.py` first, and then `keys.py` for typical commands.
 """

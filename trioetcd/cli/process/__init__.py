@@ -1,7 +1,7 @@
 """The parts of a member or a command that affect the whole process: signals, systemd, memory settings and log files.
 
 They are here, and not in the member, because a program that embeds a member keeps control of its own process. The
-modules are mostly independent. `cli/member/serve.py` shows where a server uses each.
+modules are mostly independent. `cli/member/serve.py` shows how a server uses them, so start there.
 """
 
 from typing import Final

@@ -18,6 +18,8 @@ Each connection has one task, which is usually asleep. The reader serves most re
         return False                                  # True wakes the task
 
 `InlineStream` defines the stream interface. The TLS layer also implements it, by wrapping another `InlineStream`.
+
+Read `inline.py` first, and then `epoll_reader.py`.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 Users and roles are replicated state, in `storage/auth/`. This package has the part that each member does by itself. A
 login checks a password and returns a token, which is either random and kept in memory, or a signed JWT.
-`authenticator.py` turns a later call's token or certificate into a user, and applies the RPC's row of `rules.py`. Read
-those two first.
+`authenticator.py` turns a later call's token or certificate into a user, and checks that user's permissions. `rules.py`
+says which check each RPC needs, and `node/service/admission.py` looks that up. Read `authenticator.py` first.
 
 DESIGN.md covers only `founding.py`, which lets a new cluster require a login from its first request.
 """

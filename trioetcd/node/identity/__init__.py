@@ -5,5 +5,5 @@ directory therefore has a random ID, which the cluster records (`announcer.py`).
 contradict this member's. `survey.py` then exchanges full statements with that peer, and the table in `rules.py` decides
 which of the two must stop.
 
-Read the first section of DESIGN.md first. None of this is needed to understand Raft.
+Start with "Two starts" in DESIGN.md. None of this is needed to understand Raft.
 """

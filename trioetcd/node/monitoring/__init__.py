@@ -4,5 +4,5 @@ State is read on demand: `metrics.py` and `overview.py` collect the components' 
 requested. Calls are reported as they finish: `calls.py` passes each to the observers that flags have enabled, such as
 the audit log and tracing. A disabled observer costs a call nothing.
 
-Read `member_view.py` first. It is all that the front ends see of a member, apart from its services.
+Read `member_view.py` first. It is the view of a member that the front ends are given.
 """

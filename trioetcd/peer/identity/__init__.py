@@ -4,5 +4,5 @@ A statement describes a member: its IDs, its member list, and whether it has a q
 Before a member acts against a peer, `meetings.py` checks that each reaches the other at its peer URL, because a stale
 DNS name may lead to another cluster.
 
-Read the first section of `node/identity/DESIGN.md`, and then `bootstrapping.py`, which runs at every start.
+Read "Two starts" in `node/identity/DESIGN.md`, and then `bootstrapping.py`, which runs at every start.
 """

@@ -1,9 +1,10 @@
 """The storage engine: an ordered map of bytes to bytes, with atomic batches and point-in-time views.
 
-`protocol` defines the interface, which `leveldb` implements on disk and `memory` implements for tests and simulations.
-`leveldb_reader` provides its views, `leveldb_check` verifies a database before it is opened, and `live_files` reduces
-latency spikes from LevelDB's file operations. `transfer` streams an engine between members, and `folder` installs a
-received engine.
+Read `protocol.py` first. It defines the interface, which `leveldb.py` implements on disk and `memory.py` for tests and
+simulations. A running member puts `buffered.py` in front of either, so that applying an entry never waits for the disk.
+For a snapshot, `transfer.py` streams an engine between members, and `folder.py` installs it.
+
+The `leveldb_*` modules keep LevelDB from losing data silently after a crash or a disk error. You can skip them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
 """The write-ahead log (WAL). Only synced records are guaranteed to survive a crash.
 
-`log` writes the WAL and `reading` replays it. `record` defines the record format and `segment` the files. `tail`
-decides whether an invalid final record is a torn write or corruption. `index` finds committed entries for a follower.
+The WAL is a sequence of segment files, which hold Raft's entries, term and vote as checksummed records. A running
+member appends and syncs (`log.py`), and acknowledges nothing before the sync. A start replays the records
+(`reading.py`). If the last one is invalid, `tail.py` decides whether a crash tore it, which is harmless, or the disk
+corrupted it.
+
+Read `record.py` for the format, and then `log.py`.
 """
 
 from __future__ import annotations

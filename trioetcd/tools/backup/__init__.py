@@ -6,5 +6,5 @@
 `audit.py` checks that the recorded files still exist. `survey.py`, `selection.py`, `verification.py` and `changelog.py`
 read generations for the other commands. `claim.py` and `takeover.py` handle a second backup on the same destination.
 
-Read DESIGN.md first, and then `job.py`.
+Read docs/BACKUP.md first, and then `job.py`. DESIGN.md has the exact rules for unusual cases.
 """
