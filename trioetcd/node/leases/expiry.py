@@ -1,4 +1,8 @@
-"""The leader's task for revoking expired leases, at a limited rate, and checkpointing remaining TTLs."""
+"""The leader's task for revoking expired leases, at a limited rate, and checkpointing remaining TTLs.
+
+The leader only proposes a revocation. Each member deletes the lease and its keys when it applies that entry, in
+`storage/machine.py`.
+"""
 
 from __future__ import annotations
 
