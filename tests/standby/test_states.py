@@ -7,15 +7,15 @@ from itertools import product
 
 import pytest
 
-from tests.harness.servers import REPOSITORY
 from trioetcd.api.standby import Phase, StandbyResponse
+from trioetcd.storage.standby import states
 from trioetcd.storage.standby.notes import Notes, state_of
 from trioetcd.storage.standby.states import TRANSITIONS, Event, InvalidTransition, State
 
 
-def test_the_diagram_in_the_manual_is_the_table() -> None:
-    text = (REPOSITORY / "docs" / "STANDBY.md").read_text()
-    (intact,) = re.findall(r"^INTACT = (.*)$", text, re.MULTILINE)
+def test_the_diagram_in_the_docstring_is_the_table() -> None:
+    text = states.__doc__
+    (intact,) = re.findall(r"^ *INTACT = (.*)$", text, re.MULTILINE)
     drawn = [
         (Phase[before.upper()], Event[event.upper()], Phase[after.upper()])
         for phases, events, after in re.findall(r"^ *(.+?) ── (.+?) ─+▶ (\w+)$", text, re.MULTILINE)

@@ -96,6 +96,11 @@ def completion(context: click.Context, shell: str) -> None:
     """Print a shell completion script.
 
     It completes commands, options and keys. For bash, add this to ~/.bashrc: eval "$(trioetcd completion bash)"
+
+    For links named etcdctl or etcdutl, run `completion` under that name.
+
+    It offers the first 1,000 or so entries of `ls`, or those that it can read in 0.7 s. Keys and values that contain
+    control characters or start with - or ~ are not offered.
     """
     kind = get_completion_class(shell)
     assert kind is not None, "click has these shells"

@@ -81,6 +81,16 @@ async def apply_file(call: Invocation, file: Path, *, dry_run: bool, prune: bool
     FILE is validated before the first change, and each change is printed. If a run is interrupted, the next one
     completes it. The root user is never deleted, root and the caller keep the root role, and authentication stays on
     or off.
+
+    A template whose loop prints nothing leaves a name without a value, such as `users:`. With --prune, that is refused
+    if it would delete or revoke anything. To remove everything there, write {} or [].
+
+    If the login does not name the caller, as with a simple token, the command refuses to take the root role from
+    anyone, or to remove the password of a user who has that role.
+
+    --update-passwords tries each password by logging in, and sets those that fail. While authentication is off, it sets
+    them all. It also removes the password of a user with `no-password: true`, at every run, because the API cannot
+    confirm that it is gone. To remove your own password, log in with your certificate.
     """  # noqa: D301 # click's marker for preformatted text
     from trioetcd.cli.ctl.accounts.apply import apply  # noqa: PLC0415 # keeps the other commands fast
 

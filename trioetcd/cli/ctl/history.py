@@ -32,6 +32,17 @@ async def history(call: Invocation, key: str, rev: int, *, prefix: bool) -> None
 
     Each line has a revision, PUT or DELETE, the key and its new value, separated by tabs. Control characters are
     escaped; -w json prints one object per line, with the exact keys and values.
+
+    Each object has revision, type and key. A PUT also has value, create_revision, version and any lease. Data that is
+    not UTF-8 is in key_base64 or value_base64.
+
+    Compacted history is reported on standard error. If a compaction overtakes the command, it names the missing
+    revisions and exits with 1.
+
+    The command also works with etcd 3.4.31, 3.5.13 and later, over gRPC. Earlier versions may be unable to confirm that
+    they have sent every change. It then prints the changes that it has received, and fails after 5 to 10 seconds. It
+    refuses etcd's gRPC proxy, which can skip changes, but works through `trioetcd grpc-proxy`. A long replay slows
+    etcd's writes, and --rev shortens it.
     """
     if call.display.write_out not in ("simple", "json"):
         raise Refusal(f"{call.display.write_out} not supported as output format", Exit.BAD_FEATURE)

@@ -143,6 +143,10 @@ async def put(call: Invocation, key: str, value: str | None, ttl: int | None, **
     If VALUE is omitted, it is read from standard input. Put `--` before a value that starts with a dash.
 
     With --ttl, the key is attached to a new lease. A later put without --ttl or --ignore-lease makes it permanent.
+
+    The server raises a TTL to its minimum, which is two seconds by default. --ttl cannot be combined with --lease or
+    --ignore-lease, or be used in txn. If the server refuses the put, the lease is revoked. After any other failure,
+    such as a timeout, the key may have been written, so the lease is left to expire.
     """
     if ttl is not None and (options["lease"] is not None or options["ignore_lease"]):
         raise bad_arguments("--ttl grants a new lease, so it cannot be used with --lease or --ignore-lease")

@@ -62,7 +62,11 @@ async def list_leases(call: Invocation) -> None:
 @click.option("--once", is_flag=True, help="Renew the lease once and exit.")
 @printing
 async def keep_alive(call: Invocation, text: str, *, once: bool) -> None:
-    """Keep LEASE (hexadecimal) alive until interrupted."""
+    """Keep LEASE (hexadecimal) alive until interrupted.
+
+    The command exits once a member reports that the lease has ended. It also exits after a whole TTL without a
+    successful renewal, and then prints the cause on standard error.
+    """
     number = lease_id(text)
     with call.failing_as(code=Exit.BAD_CONNECTION):
         if once:

@@ -57,6 +57,16 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
     is passed on to all its processes, and the lock is kept until they have exited. Put flags before COMMAND.
 
     If the lock is still held after --wait, COMMAND does not run, and the exit code is 75.
+
+    --wait does not limit how long COMMAND runs. If the cluster does not respond, the exit code is 1, up to about seven
+    seconds after that limit.
+
+    COMMAND's standard input is empty, but it can read /dev/tty. Ctrl-C reaches its processes directly, so only those
+    that ignore it or have left the process group also get SIGTERM.
+
+    Interrupting COMMAND gives exit code 5. The exception is a SIGTERM to the whole process group, which a script sends
+    itself with `kill 0`. That gives COMMAND's own code, which is 143 if the signal killed it. A COMMAND that has left
+    the group, as `timeout` does, still gives 5.
     """
     call.lift_timeout()
     named = call.client.lock(os.fsencode(name), ttl=ttl if ttl > 0 else _SESSION_TTL_SECONDS, timeout=wait)

@@ -22,6 +22,12 @@ async def list_level(call: Invocation, prefix: str) -> None:
     """List the keys and folders under PREFIX, without the keys inside those folders. Supports -w json.
 
     A folder is a common prefix that ends with a slash.
+
+    The keys inside a folder are skipped, so a folder with a million keys costs one request. All entries are from one
+    revision. The command also works against etcd.
+
+    With -w json, each entry has a key or, for a folder, a prefix. A name that is not UTF-8 is in key_base64 or
+    prefix_base64 instead.
     """
     listing = Listing(call.client.call, os.fsencode(prefix))
     as_json: list[dict[str, str]] = []

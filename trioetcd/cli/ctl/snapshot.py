@@ -53,6 +53,11 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
     A learner cannot check the quorum. It must be the only endpoint, and is skipped if it has applied nothing new.
+
+    A learner's first snapshot, and the first one after it was cut off, may still be outdated.
+
+    --keep counts the snapshot that was just saved and those with an earlier date. Snapshots that are dated in the
+    future cause a warning, and are left alone.
     """
     if every is None and keep is not None:
         raise bad_arguments("--keep requires --every")

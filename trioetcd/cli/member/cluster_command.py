@@ -40,6 +40,12 @@ def cluster(context: click.Context, /, size: int, folder: Path, **parameters: An
     """Run a local development cluster of N members (default: 3) until interrupted.
 
     Flags of `trioetcd serve` are applied to every member: trioetcd cluster 3 --enable-ui
+
+    If the folder was copied or moved, the command corrects the paths in its configuration files that lead into the
+    previous location, which the file trioetcd-location records. It keeps a path to a file that was not copied along,
+    unless that path is the original's data or log. It also keeps paths that lead elsewhere, and refuses a copy that
+    would share the original's data through such a path or a link. A relative path depends on the working directory, as
+    it does for `serve`.
     """
     if sys.platform == "win32":
         raise click.ClickException("members need LevelDB and Unix file APIs; on Windows, use WSL or a container")

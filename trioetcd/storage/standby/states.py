@@ -4,6 +4,23 @@ A state has two independent parts. Its `Phase` describes the standby's own data 
 `is_overtaken` records that the source was fenced for another standby, which may be accepting writes. It survives every
 transition but JOIN and REJOIN, which choose a source, and it forbids FORCE.
 
+Each line below lists some phases, an event, and the phase that the event leads to. In the INTACT phases, the standby's
+data is still a valid copy of its source.
+
+    normal, promoted, INTACT, diverged ── join ─────────────▶ following
+    normal, promoted, INTACT, diverged ── rejoin ───────────▶ rejoining
+                      INTACT, diverged ── match ────────────▶ following
+                      INTACT, diverged ── promote, force ───▶ promoted
+          installing, INTACT, diverged ── diverge ──────────▶ diverged
+                                INTACT ── block ────────────▶ blocked
+                                INTACT ── reject ───────────▶ rejected
+                                INTACT ── doubt ────────────▶ unproven
+                                INTACT ── install ──────────▶ installing
+                            installing ── finish ───────────▶ following
+                            installing ── abandon ──────────▶ blocked
+
+    INTACT = following, rejoining, blocked, rejected, unproven
+
 The holder of the session computes each next state and reports it. Members do not reject a report, because members of
 earlier releases would accept it. They only add the transitions that they carry out themselves.
 
