@@ -41,7 +41,16 @@ class Model(Protocol):
 
 Value = bytes | str | Dataclass | Struct | Model | Mapping[str, Any] | list[Any] | int | float
 """A value to write. A `str` is stored as UTF-8. Dataclasses, `msgspec.Struct`s, Pydantic models, dictionaries, lists
-and numbers are stored as JSON, and raise ValueError unless they would read back equal."""
+and numbers are stored as JSON, and raise ValueError unless they would read back equal.
+
+A Pydantic model's private attributes are neither stored nor compared. A `Sequence` field accepts a tuple, which reads
+back as a list. A field whose type is a type variable accepts whatever JSON can express, because the reader supplies its
+type, as in `value_type=Envelope[Job]`.
+
+A field that `==` ignores, through `compare=False` or a custom `__eq__`, is compared too. It may differ only if it has
+`Field(exclude=True)` or the class itself replaces it, as when `__post_init__` sets a timestamp. A value with thousands
+of such records takes about 15 times longer to check.
+"""
 
 
 @dataclass(frozen=True, slots=True)

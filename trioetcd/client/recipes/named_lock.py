@@ -95,7 +95,9 @@ class NamedLock:
     async def release(self) -> None:
         """Release a lock that was taken with `acquire`. Any task may call this.
 
-        Raises LeaseLost if the lock was lost in the meantime, and RuntimeError if it was not acquired.
+        Raises LeaseLost if the lock was lost in the meantime, and RuntimeError if it was not acquired, or during a
+        block. If caller A loses the lock and B then acquires the same object, A's `release` raises LeaseLost and leaves
+        B's lock alone, but a third caller's releases it. Before Python 3.12, `asyncio.wait_for` is such a caller.
         """
         with self._acquisitions.releasing(_current_actor, is_block=False) as keeper:
             assert isinstance(keeper, _Keeper)
@@ -107,7 +109,12 @@ class NamedLock:
 
     @property
     def state(self) -> LockState:
-        """The state of this object: "free", "waiting", "held", "lost" or "releasing"."""
+        """The state of this object: "free", "waiting", "held", "lost" or "releasing".
+
+        `release`, `guard`, `revision`, `key` and `lease` raise RuntimeError unless it is "held" or "lost". Acquiring
+        joins the cluster's queue if it is "free" or "lost", and otherwise waits for this object's earlier callers. A
+        block keeps the object until it exits, even if its lock is lost.
+        """
         return self._acquisitions.state(_current_actor)
 
     @property
