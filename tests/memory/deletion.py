@@ -26,7 +26,7 @@ _NEIGHBORS = (b"jobs", b"jobs0")
 
 def check_deletion() -> None:
     with limited_members(1, _LIMIT_BYTES, None) as ((member,), group):
-        page = Page("OPERATING.md", member.directory)
+        page = Page("SPACE.md", member.directory)
         page.environment["ETCDCTL_ENDPOINTS"] = member.client_url
         with running(member):
             _fill(member)
@@ -60,7 +60,7 @@ def _delete_at_once(member: Server) -> None:
 def _recover(member: Server, page: Page, limit_file: Path) -> None:
     limit_file.write_text(str(3 * _LIMIT_BYTES))
     with running(member):
-        _run(page, page.blocks("A member exits", of="TROUBLESHOOTING.md")[-1])
+        _run(page, *page.blocks("A member is killed at each start"))
     limit_file.write_text(str(_LIMIT_BYTES))
     with running(member):
         _check_deleted(member, "Recovered, and restarted under the original limit")

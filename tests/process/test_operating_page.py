@@ -1,4 +1,4 @@
-"""Runs the commands in docs/OPERATING.md. Membership changes run under a write load."""
+"""Runs the commands in docs/OPERATING.md and docs/SPACE.md. Membership changes run under a write load."""
 
 from __future__ import annotations
 
@@ -151,7 +151,8 @@ def test_a_database_over_quota_accepts_writes_after_the_documented_recovery(page
     page.start(f"{alone(page).strip()} --quota-backend-bytes 16000000 --quota-alarm-auto-disarm=false")
     page.wait_serving(alone(page))
     last = fill(first)
-    (way_back,) = page.blocks("When the database is full")
+    (way_back,) = page.blocks("When the database is full", of="SPACE.md")
+    page.environment["ETCDCTL_ENDPOINTS"] += f",localhost:{first.client_port}"  # operators list several
     page.run(way_back)
     assert int(everything(first)[1]["history"][0]) == last
     put(first, "history", "more")
