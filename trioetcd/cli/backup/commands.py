@@ -74,7 +74,18 @@ def backup() -> None:
 async def run(
     call: Invocation, location: str, *, encrypt: Cipher | None, metrics_urls: Sequence[Url], **options: Any
 ) -> None:
-    """Write snapshots and changes until interrupted."""
+    """Write snapshots and changes until interrupted.
+
+    After SIGTERM or SIGINT, the backup has five seconds to save its last changes. While the destination is down, it
+    buffers 64 MiB of changes, and later reads the rest from the source's key history.
+
+    If a file of the current generation is lost, it takes a new snapshot. If that is unreadable too, it waits a minute
+    before the next attempt, and doubles the wait each time, up to the snapshot interval. If a bucket refuses a
+    deletion, it logs a warning and retries after the next snapshot.
+
+    An upload that has not finished after 30 seconds is repeated. Uploads above 7 MB get up to 2 minutes, and more once
+    the link has proved slow.
+    """
     call.lift_timeout()
     threads = Threads()
     runtime = real_runtime()._replace(run_blocking=threads.run)

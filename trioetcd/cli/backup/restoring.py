@@ -70,6 +70,9 @@ def restore(
     """Write a snapshot to FILE, for trioetcd or etcd.
 
     Without --revision or --time, the latest state in the backup is restored.
+
+    Up to 32 pieces are downloaded at once. If S3 fails, or stalls for 30 seconds, each request is retried from the last
+    byte received. The commands list, log and verify retry for 2 minutes.
     """
     target = target_of(revision, time_ms)
     require_new(file)

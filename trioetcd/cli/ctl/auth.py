@@ -86,11 +86,17 @@ async def apply_file(call: Invocation, file: Path, *, dry_run: bool, prune: bool
     if it would delete or revoke anything. To remove everything there, write {} or [].
 
     If the login does not name the caller, as with a simple token, the command refuses to take the root role from
-    anyone, or to remove the password of a user who has that role.
+    anyone. With such a token, it also refuses to remove the password of a user who has that role.
 
     --update-passwords tries each password by logging in, and sets those that fail. While authentication is off, it sets
     them all. It also removes the password of a user with `no-password: true`, at every run, because the API cannot
     confirm that it is gone. To remove your own password, log in with your certificate.
+
+    At no point does a user have access that neither the old state nor FILE gives, and a password that is being replaced
+    gains no access. Access that both give continues, except briefly in three cases: changes wait for each other, as
+    when two users swap roles while those roles swap permissions; a user's password changes in the same run as its
+    access; or a permission is narrowed while another one of that role starts at the same key, so that it must be
+    revoked and granted again.
     """  # noqa: D301 # click's marker for preformatted text
     from trioetcd.cli.ctl.accounts.apply import apply  # noqa: PLC0415 # keeps the other commands fast
 

@@ -141,7 +141,13 @@ def init(snapshot: Path, *, skip_hash_check: bool, **settings: str) -> None:
 @metrics_option
 @unbounded
 async def follow(call: Invocation, hash_interval: float, **options: Any) -> None:
-    """Copy the source's changes until the standby is promoted."""
+    """Copy the source's changes until the standby is promoted.
+
+    The replicator buffers 32 MiB of changes plus one watch response, which must arrive within an hour.
+
+    If a member fails to build the database of a resync while all members are up, the replicator tries again after a
+    pause that grows from 1 to 15 minutes, or when you restart it. A member that is stuck retries at least every minute.
+    """
     call.lift_timeout()
     runtime, settings = real_runtime(), _source_settings(call, options)
     with explained_failures():
