@@ -230,7 +230,15 @@ async def status(call: Invocation) -> None:
 )
 @unbounded
 async def promote(call: Invocation, *, fence_source: bool, force: bool, switch: str | None, **options: Any) -> None:
-    """Make the standby a normal, writable cluster."""
+    """Make the standby a normal, writable cluster.
+
+    The --switch command runs without a terminal, and its background processes outlive a successful promotion.
+
+    With --force and --source-endpoints, the command must hear from every member of the source that the standby
+    remembers. List each by its advertised URL, or by the URL that the replicator used. A host name with several
+    addresses counts as down only if all of them refuse connections, apart from those of an IP version that this host
+    has disabled.
+    """
     if fence_source == force:
         raise bad_arguments(
             "pass either --fence-source, which stops all writes to the source, or --force if the source is lost"
