@@ -312,7 +312,11 @@ async def _force(call: Invocation, options: dict[str, Any]) -> None:
 @_source_options
 @unbounded
 async def unfence(call: Invocation, **options: str) -> None:
-    """Unfence the source after an interrupted promotion."""
+    """Unfence the source after an interrupted promotion.
+
+    Only this standby's fences are lifted. The command fails once the standby is writable. It also fails if another
+    standby's fence or a corruption alarm remains, and says which.
+    """
     with explained_failures():
         async with _open_both(call, _source_settings(call, options)) as (source, copy):
             count = await fence.unfence(source=source, standby=copy, runtime=real_runtime())
