@@ -156,6 +156,8 @@ def defrag(data_dir: Path, *, wait_seconds: float, **_: str) -> None:
     """Reclaim disk space in a stopped member's database.
 
     For a running member, use `trioetcd defrag`.
+
+    Both need the same small amount of free space.
     """
     from trioetcd.cli.files.maintenance import defragment  # noqa: PLC0415 # see above
 
