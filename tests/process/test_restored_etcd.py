@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import subprocess
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -69,6 +72,38 @@ def test_a_member_that_was_joined_by_another_is_refused(snapshot: Path, tmp_path
     with running(etcd := restored(snapshot, member)):
         call(etcd, "/v3/cluster/member/add", {"peerURLs": [f"http://127.0.0.1:{joining.peer_port}"], "isLearner": True})
     assert "a cluster of 2 members" in refusal_of(member)
+
+
+def restored_over_old_files(snapshot: Path, member: Server) -> Server:
+    """Keep a .snap file of the member's earlier life, as copying the restored files over the old ones does."""
+    earlier = old_etcd(member)
+    earlier.command.append("--snapshot-count=5")
+    with running(earlier):
+        for number in range(4):
+            put(earlier, "b", str(number))
+    former = member.data_dir.rename(member.directory / "former")
+    etcd = restored(snapshot, member)
+    shutil.copy(max(former.glob("member/snap/*.snap")), member.data_dir / "member/snap")
+    return etcd
+
+
+def test_a_snap_file_from_before_the_restore_does_not_hide_a_peer(snapshot: Path, tmp_path: Path) -> None:
+    member, joining = lone_member("trioetcd", tmp_path), lone_member("trioetcd", tmp_path / "joining")
+    with running(etcd := restored_over_old_files(snapshot, member)):
+        call(etcd, "/v3/cluster/member/add", {"peerURLs": [f"http://127.0.0.1:{joining.peer_port}"], "isLearner": True})
+        for number in range(8):
+            put(etcd, "b", str(number))
+    assert "a cluster of 2 members" in refusal_of(member)
+
+
+def test_a_snap_file_from_before_the_restore_does_not_hide_v2_keys(snapshot: Path, tmp_path: Path) -> None:
+    member = lone_member("trioetcd", tmp_path, extra=["--enable-v2"])
+    url = f"{member.client_url}/v2/keys/a"
+    etcd = restored_over_old_files(snapshot, member)
+    with running(etcd), urlopen(Request(url, b"value=1", method="PUT")) as response:
+        written = json.load(response)["node"]
+    with running(member), urlopen(url) as response:
+        assert json.load(response)["node"] == written
 
 
 def test_a_restored_cluster_is_refused_and_can_be_imported(

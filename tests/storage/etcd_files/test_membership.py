@@ -24,26 +24,40 @@ def record(member: int) -> bytes:
     return json.dumps({"id": member, "peerURLs": [f"http://m{member}:2380"]}).encode()
 
 
-def change(index: int, kind: int, member: int) -> r.RaftEntry:
-    return r.RaftEntry(r.CONF_CHANGE, 2, index, encode(r.RaftConfChange(kind, record(member), member)))
+def change(index: int, kind: int, member: int, term: int = 2) -> r.RaftEntry:
+    return r.RaftEntry(r.CONF_CHANGE, term, index, encode(r.RaftConfChange(kind, record(member), member)))
 
 
-def members(folder: Path, *, config=None, listed=(OWN, FORMER), special=(), indexes=range(1, 10), has_snapshot=True):
-    """Return the IDs found in a directory whose WAL has normal entries at `indexes`, except for `special`."""
+def members(
+    folder: Path,
+    *,
+    config=None,
+    listed=(OWN, FORMER),
+    special=(),
+    indexes=range(1, 10),
+    snapshot=(SNAPSHOT, 2),
+    recorded=(SNAPSHOT, 2),
+    applied=APPLIED,
+):
+    """Return the IDs found in a directory whose WAL has normal entries at `indexes`, except for `special`.
+
+    `snapshot` is the index and term of the .snap file, and `recorded` those of the snapshot that the WAL mentions.
+    """
     for name in ("snap", "wal"):
         (folder / name).mkdir()
-    meta = [(b"consistent_index", APPLIED.to_bytes(8)), (b"storageVersion", b"3.6.0")]  # which tolerates a gap
+    meta = [(b"consistent_index", applied.to_bytes(8)), (b"storageVersion", b"3.6.0")]  # which tolerates a gap
     write(folder / "snap/db", {b"members": [(b"%x" % one, record(one)) for one in listed], b"meta": meta})
-    state = r.RaftConfState(**{"voters": [OWN]} if config is None else config)
-    data = encode(r.RaftSnapshot(b"", r.RaftSnapshotMetadata(SNAPSHOT, 2, state)))
-    file = r.SnapshotFile(google_crc32c.value(data), data)
-    if has_snapshot:
-        (folder / f"snap/{2:016x}-{SNAPSHOT:016x}.snap").write_bytes(encode(file))
+    if snapshot:
+        state = r.RaftConfState(**{"voters": [OWN]} if config is None else config)
+        data = encode(r.RaftSnapshot(b"", r.RaftSnapshotMetadata(*snapshot, state)))
+        file = r.SnapshotFile(google_crc32c.value(data), data)
+        (folder / "snap/{1:016x}-{0:016x}.snap".format(*snapshot)).write_bytes(encode(file))
     log = Log(folder / "wal")
     log.record(1, r.WalMetadata(OWN, 9))
+    log.record(5, r.WalSnapshot(*recorded))
     for index in indexes:
         log.record(2, next((one for one in special if one.Index == index), r.RaftEntry(0, 2, index)))
-    log.record(3, r.RaftHardState(term=2, commit=APPLIED))
+    log.record(3, r.RaftHardState(term=2, commit=applied))
     with open_source(folder) as source:
         return [member.id for member in members_of(source)]
 
@@ -74,9 +88,18 @@ def test_a_peer_counts_once_its_addition_is_in_the_wal(tmp_path: Path, kind: int
     assert members(tmp_path, listed=listed, special=[change(index, kind, OTHER)]) == [OWN, OTHER]
 
 
+def test_a_restored_member_that_campaigned_in_vain_has_its_peers(tmp_path: Path) -> None:
+    """etcd 3.4 raises its term in each campaign. Its database lists only the former member, which had the same ID."""
+    restore = [change(1, ADD_NODE, OWN, term=1), change(2, ADD_NODE, OTHER, term=1)]
+    arguments = {"config": {"voters": [OWN, OTHER]}, "listed": [OWN], "special": restore, "indexes": [1, 2]}
+    assert members(tmp_path, **arguments, snapshot=(2, 1), recorded=(2, 1), applied=2) == [OWN, OTHER]
+
+
 DOUBTS = {
     "no configuration": {"config": {}},
-    "no snapshot": {"has_snapshot": False},
+    "no snapshot": {"snapshot": None},
+    "a snapshot that the WAL does not mention": {"recorded": (1, 1)},
+    "a snapshot of another term": {"recorded": (SNAPSHOT, 1)},
     "a peer that the database lacks": {"config": {"voters": [OWN, OTHER]}},
     "a removal that may be uncommitted": {
         "config": {"voters": [OWN, FORMER]},

@@ -7,7 +7,7 @@ import json
 from trioetcd.api.proto_codec import ProtoError, decode
 from trioetcd.storage.etcd_files.raft_log import read_log
 from trioetcd.storage.etcd_files.raft_messages import CONF_CHANGE, REMOVE_NODE, UPDATE_NODE, RaftConfChange
-from trioetcd.storage.etcd_files.source import Source
+from trioetcd.storage.etcd_files.source import Source, is_recorded
 from trioetcd.storage.etcd_files.state import StateDamage, position
 from trioetcd.storage.members import Member
 
@@ -26,7 +26,8 @@ def members_of(source: Source) -> list[Member]:
     configuration rules them out, and every member that it allows is listed.
     """
     assert source.wal_directory is not None, "a snapshot has no members"
-    if never_had_leader(source):  # the database does not list the restored members yet
+    # Until a leader's first entry arrives, the database does not list the restored members. The term may have risen.
+    if never_had_leader(source) or source.log.last == (1, source.log.committed):
         records, entries = [], read_log(source.wal_directory, 0).entries
     else:
         records = [raw for _, raw in source.database.items(b"members")]
@@ -53,6 +54,8 @@ def _possible_ids(source: Source) -> set[int] | None:
 
     Every addition counts, even if it was rejected, undone or never committed.
     """
+    if not is_recorded(source.v2, source.log):
+        return None
     config, entries = source.v2.conf_state, [entry for entry in source.log.entries if entry.Index > source.v2.index]
     last = max(source.log.last[1], source.log.committed, position(source.database).index)
     if config is None or not config.voters or len(entries) != last - source.v2.index:

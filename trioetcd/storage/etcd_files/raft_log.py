@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import google_crc32c
 
 from trioetcd.api.proto_codec import ProtoError, decode
-from trioetcd.storage.etcd_files.raft_messages import RaftEntry, RaftHardState, WalMetadata, WalRecord
+from trioetcd.storage.etcd_files.raft_messages import RaftEntry, RaftHardState, WalMetadata, WalRecord, WalSnapshot
 from trioetcd.storage.wal.tail import has_empty_sector
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
@@ -28,7 +28,7 @@ _LENGTH: Final = Struct("<Q")
 _SIZE_BITS: Final = 56
 _PADDED: Final = 1 << 63
 _PADDING_MASK: Final = 7
-_METADATA, _ENTRY, _STATE, _CRC = 1, 2, 3, 4
+_METADATA, _ENTRY, _STATE, _CRC, _SNAPSHOT = 1, 2, 3, 4, 5
 
 
 class RaftLogDamage(Exception):
@@ -54,6 +54,8 @@ class RaftLog(NamedTuple):
     """The term and index of the last entry, even if it is not in `entries`."""
     member_id: int = 0
     cluster_id: int = 0
+    snapshots: frozenset[tuple[int, int]] = frozenset()
+    """The term and index of each snapshot that was recorded in the segments read."""
 
 
 def begins_with_first_entry(directory: Path) -> bool:
@@ -65,7 +67,7 @@ def read_log(directory: Path, after: int) -> RaftLog:
     """Read the entries after index `after`. Raises `RaftLogDamage` and `OSError`."""
     entries = _Entries(after, directory)
     state, metadata, last = RaftHardState(), WalMetadata(), RaftEntry()
-    broken_end = ""
+    broken_end, snapshots = "", []
     for place, record in _records(_files(directory, after)):
         try:
             if record is None:
@@ -74,6 +76,8 @@ def read_log(directory: Path, after: int) -> RaftLog:
                 state = decode(RaftHardState, record.data)
             elif record.type == _METADATA:
                 metadata = decode(WalMetadata, record.data)
+            elif record.type == _SNAPSHOT:
+                snapshots.append(decode(WalSnapshot, record.data))
             elif record.type == _ENTRY:
                 last = decode(RaftEntry, record.data)
                 entries.put(last, place)
@@ -87,6 +91,7 @@ def read_log(directory: Path, after: int) -> RaftLog:
         (last.Term, last.Index),
         metadata.NodeID,
         metadata.ClusterID,
+        frozenset((one.term, one.index) for one in snapshots),
     )
 
 

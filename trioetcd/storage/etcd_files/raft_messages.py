@@ -25,6 +25,14 @@ class WalMetadata:
     ClusterID: int = uint64(2)
 
 
+@message("walpb.Snapshot")
+class WalSnapshot:
+    """Records that a .snap file was saved."""
+
+    index: int = uint64(1)
+    term: int = uint64(2)
+
+
 @message("raftpb.ConfChange")
 class RaftConfChange:
     """A membership change. `context` is the member as JSON."""

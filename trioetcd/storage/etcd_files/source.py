@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import re
 from collections.abc import Container, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from trioetcd.storage.disk import syscalls
 from trioetcd.storage.etcd_files.bolt_format import BoltDamage
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
-from trioetcd.storage.etcd_files.raft_log import RaftLog, RaftLogGap, begins_with_first_entry, read_log
+from trioetcd.storage.etcd_files.raft_log import RaftLog, RaftLogDamage, RaftLogGap, begins_with_first_entry, read_log
 from trioetcd.storage.etcd_files.state import position
-from trioetcd.storage.etcd_files.v2_store import V2Snapshot, newest_snapshot
+from trioetcd.storage.etcd_files.v2_store import V2Snapshot, intact_snapshots, newest_snapshot
 from trioetcd.util import file_checks
 
 DIGEST_BYTES: Final = 32
@@ -66,6 +66,8 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
             if v2.index > applied:
                 _check_installed(file.parent, [v2.index])
             log = _read_needed_log(wal_directory, file.parent, database, v2)
+            if v2.index and not is_recorded(v2, log):
+                v2, log = _recorded_snapshot(wal_directory, file.parent, applied) or (v2, log)
             # Without a .snap file, only the commit index shows that etcd had accepted a leader's snapshot.
             _check_installed(file.parent, range(max(applied, log.last[1]) + 1, log.committed + 1))
             if not log.member_id:
@@ -76,6 +78,23 @@ def open_source(path: Path, *, wal_directory: Path | None = None, check_hash: bo
         if check_hash:
             _check_hash(path)
         yield Source(database, RaftLog([], 0, ""), V2Snapshot(0, {}))
+
+
+def is_recorded(v2: V2Snapshot, log: RaftLog) -> bool:
+    """Return whether the WAL mentions a snapshot. etcd ignores any other .snap file.
+
+    A restore that was copied over a data directory leaves such files, which belong to another history.
+    """
+    return (v2.term, v2.index) in log.snapshots
+
+
+def _recorded_snapshot(wal_directory: Path, snap_directory: Path, applied: int) -> tuple[V2Snapshot, RaftLog] | None:
+    """Return the newest snapshot that the WAL mentions and continues, with that part of the WAL."""
+    for v2 in intact_snapshots(snap_directory):
+        with suppress(RaftLogDamage):  # the caller has already read the part that the database needs
+            if is_recorded(v2, log := read_log(wal_directory, min(v2.index, applied))):
+                return v2, log
+    return None
 
 
 def _check_installed(directory: Path, indexes: Container[int]) -> None:

@@ -35,20 +35,25 @@ class V2Snapshot(NamedTuple):
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which has no use here
     state: dict[str, Any]
+    term: int = 0
     conf_state: RaftConfState | None = None
 
 
 def newest_snapshot(directory: Path) -> V2Snapshot:
-    """Return the newest intact snapshot, skipping damaged files as etcd does."""
+    """Return the newest intact snapshot, or an empty one."""
+    return next(intact_snapshots(directory), V2Snapshot(0, {}))
+
+
+def intact_snapshots(directory: Path) -> Iterator[V2Snapshot]:
+    """Yield the snapshots, newest first, skipping damaged files as etcd does."""
     for path in sorted((path for path in directory.iterdir() if path.suffix == ".snap"), reverse=True):
         try:
             file = decode(SnapshotFile, path.read_bytes())
             snapshot = decode(RaftSnapshot, file.data)
             if google_crc32c.value(file.data) == file.crc and (metadata := snapshot.metadata) is not None:
-                return V2Snapshot(metadata.index, json.loads(snapshot.data or b"{}"), metadata.conf_state)
+                yield V2Snapshot(metadata.index, json.loads(snapshot.data or b"{}"), metadata.term, metadata.conf_state)
         except (ProtoError, ValueError):
             continue
-    return V2Snapshot(0, {})
 
 
 def v2_request(data: bytes) -> V2Request | None:
