@@ -59,11 +59,13 @@ def test_each_format_is_unpacked_without_overwriting_a_file(file: Path, suffix: 
     require(PACKERS[suffix].split()[0])
     shell(PACKERS[suffix].format(packed := shlex.quote(f"./-it's $(saved).{suffix}")))
     Path(link := f"latest.{suffix}").symlink_to(shlex.split(packed)[0])
-    for taken in ("unpacked", "unpacked.db"):
-        Path(taken).write_text("kept")
+    Path("unpacked").write_text("kept")
     for argument in (packed, link):
-        assert follow(run(f"snapshot status {argument}")).read_bytes() == file.read_bytes()
-    assert Path("unpacked").read_text() == Path("unpacked.db").read_text() == "kept"
+        unpacked = follow(run(f"snapshot status {argument}"))
+        assert unpacked.read_bytes() == file.read_bytes()
+        assert unpacked.parent.name, "it needs a private folder, because it contains every key"
+        assert unpacked.parent.stat().st_mode & 0o077 == 0
+    assert Path("unpacked").read_text() == "kept"
 
 
 @pytest.mark.slow(quick_cases=2)

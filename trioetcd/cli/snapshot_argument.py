@@ -76,18 +76,18 @@ def _explain(path: Path, packing: _Packing) -> str:
         if packing.extract:
             return f"{problem}: extract it, and pass the snapshot that it contains"
         return f"{problem}: add `| {packing.name} -dc` to the command that writes to this pipe"
-    file = shlex.quote(
-        str(file_checks.real_path(path))
-    )  # zstd ignores links, and a relative path may start with a dash
+    # zstd ignores links, and a relative path may start with a dash.
+    file = shlex.quote(str(file_checks.real_path(path)))
+    folder = _unused_name()
+    create = f"mkdir -m 700 {folder}"  # a snapshot contains every key, and the user's umask may let others read it
     if packing.extract:
-        folder = _unused_name("")
-        command = f"mkdir -m 700 {folder} && {packing.extract.format(file=file, folder=folder)}"
+        command = f"{create} && {packing.extract.format(file=file, folder=folder)}"
         return f"{problem}: run `{command}`, and pass the snapshot in that folder instead"
-    output = _unused_name(".db")
-    return f"{problem}: run `{packing.name} -dc {file} > {output}`, and pass {output} instead"
+    output = f"{folder}/snapshot.db"
+    return f"{problem}: run `{create} && {packing.name} -dc {file} > {output}`, and pass {output} instead"
 
 
-def _unused_name(suffix: str) -> str:
+def _unused_name() -> str:
     """Return a name in the working directory, because backups are often mounted read-only."""
-    names = (f"unpacked{f'-{number}' if number > 1 else ''}{suffix}" for number in count(1))
+    names = (f"unpacked-{number}" if number > 1 else "unpacked" for number in count(1))
     return next(name for name in names if file_checks.status_of(Path(name), follow_symlinks=False) is None)
