@@ -25,6 +25,7 @@ NO_QUORUM, LOST_DISK, DELETED, ALL_LOST = (
     "Keys were deleted",
     "Everything is lost",
 )
+SNAPSHOTS = "Saving and restoring a snapshot"
 BLOCKS = {
     "First, check every member": 1,
     "One member is down": 1,
@@ -34,7 +35,8 @@ BLOCKS = {
     "The members' data differs": 2,
     DELETED: 5,
     "The root password is lost": 3,
-    ALL_LOST: 3,
+    ALL_LOST: 2,
+    SNAPSHOTS: 2,
 }
 """How many command blocks the tests below run from each section."""
 
@@ -272,12 +274,12 @@ def test_a_lost_root_password_is_replaced(page: Page) -> None:
 
 def restore_all(page: Page) -> None:
     page.run("for name in m1 m2 m3; do mv $name.trioetcd $name.trioetcd.old; done")
-    page.run(page.blocks(ALL_LOST)[0])
+    page.run(page.blocks(SNAPSHOTS)[1])
     start(page, *NAMES)
 
 
 def test_a_lost_cluster_is_restored_from_the_documented_snapshot(page: Page) -> None:
-    (save,) = page.blocks("Backup and restore", of="OPERATING.md")
+    save, _ = page.blocks(SNAPSHOTS)
     assert "│ REVISION │" in page.run(save)
     page.run("trioetcd put later 2")
     page.kill(*NAMES)
@@ -288,7 +290,7 @@ def test_a_lost_cluster_is_restored_from_the_documented_snapshot(page: Page) -> 
 
 
 def test_a_damaged_directory_is_salvaged(page: Page) -> None:
-    check, salvage = page.blocks(ALL_LOST)[1:]
+    check, salvage = page.blocks(ALL_LOST)
     for key in ("damaged", "after"):
         at(page, "m1", f"put {key} 2")
     stop(page, *NAMES)

@@ -9,6 +9,8 @@ import pytest
 
 from tests.process.page import Page
 from trioetcd.api import messages as m
+from trioetcd.client import PermissionDenied
+from trioetcd.client.blocking import connect
 from trioetcd.testing.server import MemoryServer
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -52,11 +54,26 @@ def test_a_second_run_keeps_the_root_password(page, of, heading, file):
 
 
 def test_authentication_is_not_enabled_with_an_unknown_password(page, etcd):
-    (block,) = page.blocks("Authentication and permissions", "SECURITY.md")
+    block = block_with(page, "auth enable", "Turning on authentication", "SECURITY.md")
     with etcd.connect() as client:
         client.call(m.AuthUserAddRequest(name="root", password="forgotten"))
         paste(page, block)
         assert client.get("key").count == 0
+
+
+def test_the_documented_user_can_use_only_its_prefix(page, etcd):
+    page.run("".join(page.blocks("Turning on authentication", "SECURITY.md")))
+    with connect(etcd.endpoints, credentials=("web", "choose-another")) as client:
+        client.put("app/key", "value")
+        with pytest.raises(PermissionDenied):
+            client.put("other/key", "value")
+
+
+@pytest.mark.parametrize("step", ["trioetcd export", "etcdctl get"])
+def test_keys_are_not_imported_after_a_failed_copy(page, step):
+    block = block_with(page, step, "Copying keys", "MIGRATION.md")
+    stand_ins = 'etcdctl() { false; }; trioetcd() { [ "$1" = import ] && echo imported; }'
+    assert paste(page, block, before=stand_ins) == ""
 
 
 @pytest.mark.parametrize("source", ["--rev", "--endpoints"])
