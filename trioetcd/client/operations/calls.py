@@ -140,6 +140,12 @@ class Calls:
 
         With `value_type`, such as a dataclass, a Pydantic model, `int` or `list[str]`, the value is decoded from JSON
         and validated. `str` decodes it from UTF-8. Raises InvalidValue.
+
+        Pydantic's validators run if the type contains one of its models or dataclasses. A constraint such as
+        `PositiveInt` is also checked on its own and in a list, tuple or dictionary, but a validator cannot change the
+        value there. It is not checked in the fields of a plain dataclass, a `Struct`, a `TypedDict` or a `NamedTuple`,
+        nor beside a `BeforeValidator`, `PlainValidator`, `WrapValidator` or `Json`. The same rules apply to a type that
+        is named through `NewType` or the `type` statement.
         """
         check_value_type(value_type)
         found = await self.get(key)
