@@ -9,7 +9,9 @@ from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyResponse
 from trioetcd.client import EtcdError, InvalidArgument
 
-NO_STANDBY_SERVICE: Final = "etcd cannot be a standby, nor can trioetcd before 0.3.0"
+NO_STANDBY_SERVICE: Final = (
+    "etcd cannot be a standby, nor can trioetcd before 0.3.0, and etcd's gRPC proxy does not forward standby calls"
+)
 
 _HALF_BITS: Final = 32
 
