@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from h2.errors import ErrorCodes
 from h2.events import InformationalResponseReceived
 
 from tests.frontend.fakes import FakeMember
@@ -100,6 +101,22 @@ async def test_a_client_that_is_still_uploading_can_read_an_error_before_the_res
             ("404", True, None),
             ("404", True, 0),
         ]
+
+
+@pytest.mark.parametrize(("path", "status"), [("//v3/kv/put", "307"), ("/nope", "404"), ("/v3/kv/put", None)])
+async def test_a_body_may_end_early_only_after_a_refusal(autojump_clock: object, path: str, status: str | None) -> None:
+    """curl abandons its upload in this way, and would report a reset instead of following the redirect."""
+    async with serving(FakeMember()) as server:
+        client = await server.client()
+        stream_id = client.request("POST", path, end=False, content_length="100")
+        client.h2.send_data(stream_id, b'{"key":"aw=="}')
+        await client.flush()
+        answer = client.answers[stream_id]
+        await client.until(lambda: status is None or answer.headers)
+        client.h2.end_stream(stream_id)
+        await client.flush()
+        await client.until(lambda: answer.has_ended or answer.reset is not None)
+        assert (answer.headers.get(":status"), answer.reset) == (status, None if status else ErrorCodes.PROTOCOL_ERROR)
 
 
 def interim_statuses(client: GrpcClient) -> list[str]:

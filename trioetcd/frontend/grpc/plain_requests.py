@@ -123,7 +123,8 @@ class _PlainCall(TaskCall):
             if body is None:
                 nursery.start_soon(self._send_body, exchange)
             try:
-                is_error = await self._respond(exchange) >= HTTPStatus.MULTIPLE_CHOICES
+                await self._respond(exchange)
+                is_error = self._stream.is_refused
             except (HttpError, trio.BrokenResourceError):  # an interrupted stream or a malformed request
                 is_error = False
                 self._session.connection.reset(self._stream, ErrorCode.INTERNAL_ERROR)
@@ -151,10 +152,12 @@ class _PlainCall(TaskCall):
                 await self._receive_more()
             await exchange.end()
 
-    async def _respond(self, exchange: ClientExchange) -> int:
-        """Relay the response without ending the stream, and return its status."""
+    async def _respond(self, exchange: ClientExchange) -> None:
+        """Relay the response without ending the stream."""
         session, stream = self._session, self._stream
         status, headers = await exchange.receive_head()
+        # On such a status, curl ends its request without the rest of the body. A reset would hide the response.
+        stream.is_refused = status >= HTTPStatus.MULTIPLE_CHOICES
         forwarded = [(name, value) for name, value in headers.items() if name not in _HOP_BY_HOP]
         session.connection.start(stream, encode_block(forwarded, status=status))
         session.flush()  # a long poll sends its headers long before its body
@@ -163,4 +166,3 @@ class _PlainCall(TaskCall):
             session.flush()
             await self.wait_drained(stream)
             await session.wait_sent()
-        return status

@@ -54,6 +54,7 @@ class Stream:
     held: int = 0
     uncredited: int = 0
     received: int = 0  # checked against content-length
+    is_refused: bool = False  # set by the application, which then ignores the body, so that may end early
 
     # Sending: the stream's window is the initial window plus `credit`, which may be negative.
     credit: int = 0
