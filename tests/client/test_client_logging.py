@@ -363,3 +363,16 @@ def test_django_starts_with_a_logging_setting_that_reads_a_key(etcd, tmp_path):
         assert run(None, etcd, *arguments, cwd=tmp_path) == ["running"]
         assert client.get_value("logs/shop") == b"started"
         assert client.get_value("logs/trioetcd.client").startswith(b"connected to")
+
+
+def test_a_handler_needs_no_lock():
+    proceed = threading.Event()
+    with handling(None) as handler:
+        handler.handle = lambda _: proceed.wait(PATIENCE_SECONDS)
+        handler.acquire = handler.release = lambda: None
+        del handler.lock  # as if `createLock` did nothing
+        log.Log(logging.getLogger("trioetcd"), always_queues=True).info("queued")
+        try:
+            assert log.pending() is not None
+        finally:
+            proceed.set()

@@ -185,7 +185,8 @@ def _may_wait() -> bool:
 def _is_blocked_by_caller(queued: _Queued) -> bool:
     logger: logging.Logger | None = queued.logger
     while logger is not None:
-        if any(queued.record.levelno >= handler.level and _is_held(handler.lock) for handler in logger.handlers):
+        handlers = [handler for handler in logger.handlers if queued.record.levelno >= handler.level]
+        if any(_is_held(getattr(handler, "lock", None)) for handler in handlers):  # `createLock` may be overridden
             return True
         logger = logger.parent if logger.propagate else None
     return False
