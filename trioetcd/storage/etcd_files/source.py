@@ -92,7 +92,9 @@ def _recorded_snapshot(wal_directory: Path, snap_directory: Path, applied: int) 
     """Return the newest snapshot that the WAL mentions and continues, with that part of the WAL."""
     for v2 in intact_snapshots(snap_directory):
         with suppress(RaftLogDamage):  # the caller has already read the part that the database needs
-            if is_recorded(v2, log := read_log(wal_directory, min(v2.index, applied))):
+            log = read_log(wal_directory, min(v2.index, applied))
+            # A commit index beyond the last entry means that a leader's snapshot has replaced this one.
+            if is_recorded(v2, log) and max(v2.index, log.last[1]) >= log.committed:
                 return v2, log
     return None
 
