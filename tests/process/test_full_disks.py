@@ -108,6 +108,8 @@ def resync_on_full_disks(folder, source, servers, disks):
 
     with filled(disks[0], left_bytes=12 * MB), following():  # enough to stage the snapshot, but not to build it
         until(lambda: "space" in log_path.read_text(), "the replicator to report the full disk")
+        # A member checks its disk periodically, so the disk must stay full until the next check.
+        until(lambda: logged(servers[0], "the disk is almost full"), "the member to warn of the full disk")
         assert [server.exit_code() for server in servers] == [None] * 3
         assert all(everything(server)[1].keys() == {"old"} for server in servers)
     with following():
@@ -175,7 +177,6 @@ def test_members_survive_full_disks_and_agree_afterwards(tmp_path):
         for key, (number, revision) in acknowledged.items():
             value, stored_revision = stored[key]  # an unacknowledged write may have replaced it
             assert stored_revision > revision or (stored_revision, int(value.split()[0])) == (revision, number)
-        assert logged(servers[0], "the disk is almost full")
 
         leader = until(lambda: wait_leader(servers), "a leader")
         shutil.rmtree(disks[servers.index(leader)] / "data/member/wal")
