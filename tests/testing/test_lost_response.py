@@ -8,6 +8,7 @@ from http.client import HTTPConnection
 
 import aetcd
 import etcd3gw
+import grpc
 import pytest
 import trio
 from etcd3gw.exceptions import ConnectionFailedError
@@ -139,6 +140,8 @@ def test_aetcd_through_a_follower(cluster):
             cluster.lose_response()
             with pytest.raises(aetcd.ConnectionFailedError):
                 await client.put(b"aetcd", b"v")
+            # grpcio can fail a call before it discards the connection, and would send the retry on that connection.
+            await asyncio.wait_for(client.channel.wait_for_state_change(grpc.ChannelConnectivity.READY), 30)
             await client.put(b"aetcd", b"v")
             assert (await client.get(b"aetcd")).version == 2
 
