@@ -10,6 +10,7 @@ import h2.events
 import h2.settings
 import pytest
 import trio
+import trio.testing
 
 from tests.frontend.fakes import FakeMember, put_event
 from tests.frontend.grpc.rig import GrpcClient, framed, serving
@@ -153,19 +154,27 @@ async def test_an_http2_protocol_error_closes_the_connection_with_goaway(tcp: bo
 
 
 @pytest.mark.slow
-async def test_the_server_stops_reading_requests_from_a_client_that_reads_no_responses(tcp: bool) -> None:
-    member = FakeMember()
-    async with serving(member, tcp=tcp) as server:
-        stream = await server.dial()  # type: ignore[misc] # an async function
-        client = GrpcClient(stream)
+async def test_the_server_stops_reading_requests_from_a_client_that_reads_no_responses(tcp: bool, monkeypatch) -> None:
+    """The network's buffers can hold all of the requests, so the client's sends do not have to block."""
+    member, readers, receive = FakeMember(), [], GrpcSession.data_received
+    monkeypatch.setattr(GrpcSession, "data_received", lambda self, data: readers.append(self) or receive(self, data))
+    async with serving(member, tcp=tcp) as server, await server.dial() as stream:
+        client, count = GrpcClient(stream), 5000  # 25 MB of responses
         client.h2.increment_flow_control_window(2**30)
-        with trio.move_on_after(2):
-            for _ in range(5000):
+
+        async def send_requests() -> None:
+            for _ in range(count):
                 await client.start(RANGE, m.RangeRequest(key=b"k"), end=True)
-            pytest.fail("the server buffered 25 MB of responses for a client that does not read")
-        assert len(member.services.kv.calls) < 5000
-        assert (await (await server.client()).call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
-        await stream.aclose()
+
+        calls = member.services.kv.calls
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send_requests)
+            while not (readers and readers[0].is_blocked):
+                await trio.testing.wait_all_tasks_blocked(0.01)
+            assert len(calls) + len(readers[0].backpressure.postponed) < count
+            assert (await (await server.client()).call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
+            while len(calls) <= count:  # reading the responses lets the server continue
+                assert await stream.receive_some()
 
 
 async def test_new_requests_are_deferred_until_the_client_reads_earlier_responses(
