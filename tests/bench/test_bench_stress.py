@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import statistics
+
 import pytest
 
 from bench import stress
@@ -36,11 +38,18 @@ def test_a_write_flood_causes_no_errors_and_the_report_shows_the_request_count()
     assert f"0 / {figures['load_calls']:,}" in stress.page(result)
 
 
-def test_a_heavy_scenario_reports_each_number_of_connections():
+def test_a_heavy_scenario_reports_each_number_of_connections(monkeypatch):
+    """The CPU clock of a busy process advances once per scheduler tick, so a short call can have a wait of zero."""
+    readings, read = [], floods.precise_cpu_seconds
+    monkeypatch.setattr(floods, "precise_cpu_seconds", lambda pid: readings.append(read(pid)) or readings[-1])
     result = run("heavy-reads")
     runs = result["samples"]["heavy-reads"]["trioetcd"]
     assert [(one["connections"], one["refused"]) for one in runs] == [(10, 0), (100, 0), (1, 0)]
-    assert all(one["wait_ms"] > 0 for one in runs)
+    for one in runs:
+        own = [readings.pop(0) for _ in range(2 * one["calls"])]
+        waits = [(after - before) * 1e3 for before, after in zip(own[::2], own[1::2], strict=True)]
+        assert (one["wait_ms"], one["worst_ms"]) == (statistics.median(waits), max(waits))
+        assert own[-1] > own[0]
     assert stress.page(result).count("| heavy-reads ") == 3
 
 
