@@ -62,6 +62,18 @@ def wait_verified(page: Page, standby_variable: str = "STANDBY") -> None:
     wait_for(lambda: re.search(r"verified revision: \d", page.run(status)), "a hash check", seconds_max=90, every=0.5)
 
 
+def wait_source_urls(standby: Server) -> None:
+    """`promote --force` needs the source's client URLs. A snapshot of etcd 3.4 lacks them, so they arrive later."""
+    request = StandbyRequest(Action.STATUS)
+    with blocking.connect([standby.client_url]) as client:
+
+        def known_urls() -> list[str]:
+            roster = client.call(request).source_roster
+            return [url for member in (roster.members if roster else ()) for url in member.clientURLs]
+
+        wait_for(lambda: known_urls() or None, "the source's client URLs", seconds_max=90)
+
+
 def wait_error(standby: blocking.Client) -> str:
     request = StandbyRequest(Action.STATUS)
     return wait_for(lambda: standby.call(request).error or None, "an error in the status", seconds_max=90, every=0.5)
@@ -213,6 +225,7 @@ def test_a_standby_reports_lag_and_can_be_promoted_after_the_source_is_lost(page
         create_standby(page, source, standby)
         with running(*standby), ExitStack() as stack:
             wait_verified(page)
+            wait_source_urls(standby[0])
             source[0].kill()
             http = stack.enter_context(Connection(standby[0].address))  # an unused connection would be closed
 
