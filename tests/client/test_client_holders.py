@@ -11,7 +11,7 @@ import threading
 import types
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, aclosing, suppress
+from contextlib import AsyncExitStack, ExitStack, aclosing, closing, suppress
 from functools import partial
 
 import pytest
@@ -143,6 +143,27 @@ def test_an_unfinished_task_keeps_its_lease_although_the_program_has_no_referenc
 
     asyncio.run(main())
     assert count_keys(client, "l") == 0
+
+
+@pytest.mark.parametrize("loop", ["same", "other"])
+def test_a_task_that_outlives_a_client_keeps_nothing_of_it(etcd, loop):
+    async def main():
+        callbacks = len(asyncio.current_task()._callbacks)
+        with ThreadPoolExecutor(1) as pool, closing(asyncio.new_event_loop()) as other:
+
+            async def run(step):
+                return await (
+                    step if loop == "same" else asyncio.wrap_future(pool.submit(other.run_until_complete, step))
+                )
+
+            own = await run((stack := AsyncExitStack()).enter_async_context(aio.connect(etcd.endpoints)))
+            async with own.lock("l"):
+                pass
+            await run(stack.aclose())
+        await asyncio.sleep(0)
+        assert len(asyncio.current_task()._callbacks) == callbacks
+
+    asyncio.run(main())
 
 
 # -- a blocking call on the loop of a decorated coroutine
