@@ -14,6 +14,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.fairness.limited import limited
 from tests.harness.servers import free_ports, lone_member, running
 from tests.proxy.rig import create, drain, proxied, raw_client, values, watchers
 from trioetcd.api import messages as m
@@ -62,14 +63,16 @@ async def test_progress_requests_are_answered_in_front_of_an_idle_etcd(cause: st
 
 
 @pytest.mark.slow(quick_cases=2)
-@pytest.mark.parametrize("write_after_seconds", [0.05, 0.15, 0.25, 0.35])
+@pytest.mark.parametrize("write_after_seconds", [0.45, 0.55, 0.65, 0.75])
 async def test_a_write_and_a_compaction_while_a_watch_is_replaced_lose_nothing(
-    autojump_clock: MockClock, write_after_seconds: float
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, write_after_seconds: float
 ) -> None:
+    monkeypatch.setattr("trioetcd.storage.mvcc.watch_stream.WatchStream.request_progress", lambda _: None)  # as etcd
     async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.1) as proxy:
         start = (await proxy.call(m.PutRequest(key=b"b"))).header.revision + 1
         async with proxy.stream(create(start_revision=start)) as stream:
             assert (await stream.receive()).created
+            stream.send(PROGRESS)
             await trio.sleep(write_after_seconds)
             for value in ("1", "2"):
                 await cluster.client.put("a", value)
@@ -78,3 +81,15 @@ async def test_a_write_and_a_compaction_while_a_watch_is_replaced_lose_nothing(
             await cluster.client.put("a", "3")
             assert values(await drain(stream)) == [b"1", b"2", b"3"]
             assert watchers(cluster) == 1
+
+
+async def test_watches_from_the_next_revision_can_fill_a_limit_on_watchers(autojump_clock: MockClock, tmp_path) -> None:
+    async with limited(tmp_path, "default:\n  watchers: 3\n") as world, proxied(world.cluster, rtt=0.01) as proxy:
+        start = (await proxy.call(m.PutRequest(key=b"b"))).header.revision + 1
+        async with proxy.stream(create(start_revision=start)) as stream:
+            assert not (await stream.receive()).canceled
+            for key in (b"c", b"d"):
+                stream.send(create(key, start_revision=start))
+                assert not (await stream.receive()).canceled
+            stream.send(PROGRESS)
+            assert (await stream.receive()).watch_id == -1

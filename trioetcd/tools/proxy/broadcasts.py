@@ -9,8 +9,9 @@ show that it is still replaying merges with no other, so that current watchers k
 Such responses are fanned out together if they arrive together, as on a member (`watch_burst.py`).
 
 etcd reports no progress for a watch until the store has reached its start revision, and meanwhile ignores progress
-requests for the whole stream. An idle store never reaches even the next revision. A broadcast that starts there is
-therefore replaced by a *successor* that has no start revision. It stays open until then, so that no event is missed.
+requests for the whole stream. An idle store never reaches even the next revision. Once a request has been ignored, a
+broadcast that starts there is replaced by a *successor* that has no start revision. It stays open until then, so that
+no event is missed. Both count against a member's client limits, so no broadcast is replaced in advance.
 """
 
 from __future__ import annotations
@@ -108,6 +109,7 @@ class Broadcast:
         self.predecessor = predecessor  # set until the member confirms this successor, which has no watchers until then
         self.next_revision = next_revision  # never above that of any of its watchers
         self.id: int | None = None  # set when the member confirms it on the current stream
+        self.start_revision = 0  # of the confirmed request; reset when a successor is requested
         self.by_session: dict[Subscriber, dict[Watcher, None]] = {}
 
     def add(self, watchers: Sequence[Watcher]) -> None:
@@ -282,6 +284,14 @@ class Broadcaster:
                 self._send(m.WatchRequest(progress_request=m.WatchProgressRequest()))
                 with trio.move_on_after(_PROGRESS_RETRY_SECONDS):
                     await self._progress_received.wait()
+                if not self._progress_received.is_set():
+                    self._replace_unstarted()
+
+    def _replace_unstarted(self) -> None:
+        for broadcast in self._confirmed.values():
+            if broadcast.start_revision > self.header.revision:
+                broadcast.start_revision = 0
+                self._create(Broadcast(broadcast.topic, 0, predecessor=broadcast))
 
     def _send(self, request: m.WatchRequest) -> None:
         if self._stream is not None:
@@ -358,13 +368,12 @@ class Broadcaster:
 
     def _handle_created(self, broadcast: Broadcast, header: m.ResponseHeader, watch_id: int) -> None:
         present = header.revision + 1
-        starts_next = broadcast.next_revision == present
         predecessor, broadcast.predecessor = broadcast.predecessor, None
         # Otherwise the store has reached the predecessor's start, and this broadcast is closed below.
         if predecessor is not None and present <= predecessor.next_revision:
             broadcast.add(self._close(predecessor))
             self.broadcasts[broadcast] = None
-        broadcast.id = watch_id
+        broadcast.id, broadcast.start_revision = watch_id, broadcast.next_revision
         broadcast.next_revision = broadcast.next_revision or present
         self._confirmed[watch_id] = broadcast
         for watcher in broadcast.watchers:
@@ -376,8 +385,6 @@ class Broadcaster:
             self.subscribe(self._close(broadcast), present)
         elif broadcast.next_revision == present:  # an earlier revision may still turn out to be compacted
             self._maybe_merge(broadcast)
-            if starts_next and broadcast.by_session:
-                self._create(Broadcast(broadcast.topic, 0, predecessor=broadcast))
 
     def _handle_canceled(self, broadcast: Broadcast, header: m.ResponseHeader, response: m.WatchResponse) -> None:
         unaffected = []
