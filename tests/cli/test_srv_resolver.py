@@ -176,7 +176,13 @@ async def test_a_start_with_a_silent_server_ends_and_can_be_cancelled(
 
 @pytest.mark.parametrize(
     ("rcode", "attempts"),
-    [(dns.rcode.FORMERR, 1), (dns.rcode.SERVFAIL, 2), pytest.param(None, 2, marks=pytest.mark.slow)],
+    [
+        (dns.rcode.FORMERR, 2),
+        (dns.rcode.SERVFAIL, 1),
+        (dns.rcode.SERVFAIL, 2),
+        (None, 1),
+        pytest.param(None, 2, marks=pytest.mark.slow),
+    ],
 )
 async def test_a_server_that_rejects_or_drops_edns_is_asked_without_it(
     nameserver: Nameserver, rcode: dns.rcode.Rcode | None, attempts: int

@@ -68,7 +68,7 @@ async def _resolve(text: str, kind: RdataType, config: ResolverConfig) -> list[d
     for attempt in range(config.attempts):
         for server in config.servers:
             try:
-                response = await _query(name, kind, server, config, tries_edns=attempt == 0)
+                response = await _query(name, kind, server, config, tries_edns=attempt == 0 and config.attempts > 1)
             except _QUERY_FAILURES as error:
                 failures[server] = f"failed: {error}"
                 continue
@@ -97,7 +97,7 @@ def _problem_of(response: dns.message.Message) -> str | None:
 async def _query(
     name: dns.name.Name, kind: RdataType, server: tuple[str, int], config: ResolverConfig, *, tries_edns: bool
 ) -> dns.message.Message:
-    """An old server rejects EDNS (RFC 6891, section 7). Some firewalls drop it, so only the first attempt has it."""
+    """An old server rejects EDNS (RFC 6891, section 7). Some firewalls drop it, so the last attempt never has it."""
     if tries_edns:
         query = dns.message.make_query(name, kind, use_edns=0, payload=_PAYLOAD_BYTES)
         if (response := await _exchange(query, server, config)).rcode() not in (dns.rcode.FORMERR, dns.rcode.NOTIMP):
