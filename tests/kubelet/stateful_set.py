@@ -120,7 +120,11 @@ class StatefulSet:
         everyone = ",".join(row[4] for row in rows)
         self._node.wait(f"{MEMBERS} ctl move-leader {survivor} --endpoints {everyone}")
         self._node.run("kubectl delete pvc data-trioetcd-0 data-trioetcd-2 --wait=false")
-        self._node.run("kubectl delete pod trioetcd-0 trioetcd-2")
+        # kubectl 1.34 can wait forever for several Pods, if one is recreated quickly (kubernetes/kubernetes#135562).
+        uids = "kubectl get pod trioetcd-0 trioetcd-2 --output 'jsonpath={.items[*].metadata.uid}'"
+        old = "|".join(self._node.run(uids).split())
+        self._node.run("kubectl delete pod trioetcd-0 trioetcd-2 --wait=false")
+        self._node.wait(f"new=$({uids}); ! echo $new | grep -E '{old}'")
         self._node.wait("kubectl logs trioetcd-0 | grep 'this member has no data'")
         assert (
             f"{MEMBERS} pause"
