@@ -15,11 +15,11 @@ from typing import NamedTuple
 import pytest
 
 from tests.harness.servers import REPOSITORY
+from tests.harness.watch_recorder import true_history
 from tests.manual.programs import FENCED, program_under
 from trioetcd.api.messages import RangeRequest
 from trioetcd.client import EtcdError, aio, put_op
 from trioetcd.testing.aio_virtual import AioVirtualEtcd
-from trioetcd.testing.watch_recorder import true_history
 
 pytestmark = pytest.mark.slow
 

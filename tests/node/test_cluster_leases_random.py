@@ -16,13 +16,13 @@ from typing import Any, TypeVar
 import pytest
 import trio
 
+from tests.harness.watch_recorder import revision_of, true_history
 from tests.node.faults import Faults, mend
 from trioetcd.api import messages as m
 from trioetcd.client import Client, EtcdError
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import simulate
-from trioetcd.testing.watch_recorder import revision_of, true_history
 
 TENANTS = 8
 DISK_SECONDS = 0.02

@@ -6,10 +6,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.harness.watch_recorder import WatchRecorder, what_was_told_wrong
 from trioetcd.api import messages as m
 from trioetcd.client import Compacted
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.testing.watch_recorder import WatchRecorder, what_was_told_wrong
 
 
 async def test_no_watcher_misses_an_event_across_a_leader_change(autojump_clock: MockClock) -> None:

@@ -10,6 +10,7 @@ from random import Random
 
 import trio
 
+from tests.harness.watch_checks import WatchRecord, check_watch
 from tests.proxy.rig import PROXY_URL
 from tests.simulation.clients import PASSWORD, Clients, Route
 from tests.simulation.model import GUEST, Model
@@ -24,7 +25,6 @@ from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_stream import WatchStream
-from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 HOST = "watcher"
 _ALL_WATCHES = -1

@@ -64,7 +64,7 @@ def count_operations(op: object) -> int:
 def is_refused_when_full(op: object) -> bool:
     """Return whether the state machine rejects a request while the NOSPACE alarm is active.
 
-    All members must agree during a rolling upgrade, and older releases do not inspect nested transactions. `Quota`
+    Nested transactions are not inspected, because stored logs and members of 1.6.0 apply them that way. `Quota`
     therefore rejects nested puts before they are proposed.
     """
     if isinstance(op, m.TxnRequest):

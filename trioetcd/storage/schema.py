@@ -48,7 +48,7 @@ tables overlap nothing and move down the levels without being rewritten. A key a
 last table of every level, and overlap each new table there."""
 
 FORMER_POSITION: Final = b"s"
-"""The position's key before 0.3.0. Every release reads both keys, and deletes the other one with its next batch."""
+"""The position's key before 0.3.0. A member reads both keys, and deletes this one with its next batch."""
 
 META_QUOTA_CREDIT: Final = META_PREFIX + b"quota-credit"  # absent before 0.3.0; see node/space/quota.py
 META_REVISION_TIMES: Final = META_PREFIX + b"revision-times"  # see node/compaction/revision_times.py

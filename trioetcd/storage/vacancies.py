@@ -5,9 +5,9 @@ continue, whereas a member that the operator removed must stay removed. So the r
 context, and applying it leaves a *vacancy*. The vacancy ends when a member takes one of its peer URLs, or when the
 operator requests the removal of the former member.
 
-Earlier releases ignore the context of a removal, so a member that ran one may lack a vacancy. Vacancies are therefore
+Releases before 0.6.0 ignored the context of a removal, so their data may lack a vacancy. Vacancies are therefore
 excluded from the members' hashes and never affect the result of an entry. They are stored with the index of the last
-membership change, and are void if an earlier release has applied another change since.
+membership change, and are void if such a release has applied another change since.
 
 All other progress is kept where every release replicates it, in the successor's ID: its upper half is a checksum of its
 lower half and of the role to restore. Any other ID has such a checksum with a probability of 2**-31.

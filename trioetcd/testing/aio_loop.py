@@ -34,8 +34,6 @@ from typing import Any, Final, NoReturn, Self
 
 from trioetcd.testing.guest import Guest
 
-__all__: list[str] = []
-
 _FREE_PASSES: Final = 1000
 _PASS_SECONDS: Final = 0.0001
 """What further passes of a busy loop cost. Otherwise polling would stop the clock, as anyio's cancellation does."""

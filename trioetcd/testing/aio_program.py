@@ -22,8 +22,6 @@ from trioetcd.client.result import CLOSED
 from trioetcd.testing.aio_loop import VirtualLoop
 from trioetcd.testing.time_limit import asyncio_stacks
 
-__all__: list[str] = []
-
 T = TypeVar("T")
 
 _ANYIO: Final = None if find_spec("anyio") is None else import_module("anyio")

@@ -7,8 +7,6 @@ from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
-__all__ = ["Change", "CrashMode", "Inode", "NameChange", "surviving_names"]
-
 SECTOR_BYTES: Final = 512
 
 

@@ -20,8 +20,6 @@ from typing import Any
 import trio
 import trio.testing
 
-__all__: list[str] = []
-
 
 class Guest:
     """Between its steps, the caller may use Trio's synchronous functions."""

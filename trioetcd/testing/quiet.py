@@ -31,8 +31,6 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.network import Latency
 
-__all__: list[str] = []
-
 _CHECK_SECONDS: Final = 0.25
 """Every `advance` simulates this long before it skips, so that an endless loop of them reaches the time limit."""
 _SETTLE_SECONDS: Final = 5.0  # after an election, monitors act on each other's results

@@ -5,8 +5,6 @@ from __future__ import annotations
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
-__all__: list[str] = []
-
 
 def quorum_of(cluster: MemoryCluster, member: MemoryMember) -> list[MemoryMember]:
     """Return the running members that `member` can reach, provided that they are a majority of the voters."""

@@ -33,8 +33,6 @@ from trioetcd.testing.lost_response import LostResponse
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.quorum import has_quorum, quorum_of, working_leader
 
-__all__: list[str] = []
-
 Fault = Literal["kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "compact"]
 
 

@@ -15,8 +15,6 @@ from trioetcd.config import LogConfig
 from trioetcd.log import LogSink, make_logger
 from trioetcd.testing.member import START_OF_TIME
 
-__all__: list[str] = []
-
 _MEMBER_LINES_MAX: Final = 1000
 _FAULT_LINES_MAX: Final = 10_000
 """Hours of `random_faults`."""

@@ -14,8 +14,6 @@ from trioetcd.config.keywords import keyword_flags
 from trioetcd.config.sources import look_up
 from trioetcd.testing.cluster import MemoryCluster
 
-__all__ = ["cluster_options"]
-
 _FIELDS: Final = [field.name for field in fields(MemberConfig)]
 _CLUSTER_OPTIONS: Final = {*_FIELDS, *inspect.signature(MemoryCluster).parameters}
 _UNSUPPORTED: Final = {

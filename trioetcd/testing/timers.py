@@ -19,8 +19,6 @@ import trio
 
 from trioetcd.scheduling.routine import NeededIn, Timers
 
-__all__: list[str] = []
-
 
 class _Held(NamedTuple):
     scope: trio.CancelScope

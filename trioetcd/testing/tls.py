@@ -10,8 +10,6 @@ from pathlib import Path
 from trioetcd.client import Tls
 from trioetcd.net.tls.self_signed import SelfSigned, make_self_signed
 
-__all__: list[str] = []
-
 
 def make_tls(folder: Path, hosts: Sequence[str], *, is_mutual: bool) -> tuple[Tls, ssl.SSLContext]:
     """Write a new certificate and its key into `folder`. Return the client's settings and the server's context."""

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-__all__: list[str] = []
-
 _NOTES: Final = {
     "virtual_etcd": {
         r"no (running|current) event loop|\basyncio\b": (

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.harness.watch_checks import WatchRecord, check_watch
 from tests.storage.mvcc.watching import World, delete, drain, put, responses_in, watch
 from trioetcd.api import messages as m
 from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.mvcc.watch_stream import WatchDelivery, WatchStream, split_delivery
-from trioetcd.testing.watch_checks import WatchRecord, check_watch
 
 
 def keys_of(delivery: WatchDelivery) -> list[tuple[int, bytes]]:

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from itertools import pairwise
 from random import Random
 
+from tests.harness.watch_checks import WatchRecord
 from tests.simulation.model import Model
 from tests.simulation.requests import Requests
 from tests.storage.mvcc.watching import responses_in
 from trioetcd.api import messages as m
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_stream import INVALID_ID, WatchDelivery, WatchStream, split_delivery
-from trioetcd.testing.watch_checks import WatchRecord
 
 _UNLIMITED = 10**9
 

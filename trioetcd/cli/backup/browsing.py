@@ -43,7 +43,7 @@ def list_generations(archive: Archive, console: Console, *, global_write_out: st
     """List the restorable revisions and times.
 
     The contents of the files are not checked, and no private key is needed. With one, the command also shows the end
-    of generations that an earlier release encrypted.
+    of generations that 0.4.0 encrypted.
     """
     opened = dict(archive.open_each(archive.numbers()))
     kept = dict(archive.open_each(archive.kept_numbers()))

@@ -33,7 +33,7 @@ class Reading(NamedTuple):
     member_id: int
     """The member that responded, or 0 if the page does not name one."""
     release: str | None
-    """The member's release of trioetcd. None for etcd, and for releases before 1.1.0."""
+    """The member's release of trioetcd. None for etcd."""
 
 
 async def read_metrics(settings: Settings, endpoint: str) -> Reading:

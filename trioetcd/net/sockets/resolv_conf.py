@@ -1,8 +1,8 @@
 """Reads the system's DNS settings as Go's resolver does, so that a lookup that works for etcd works here.
 
 dnspython's own reader differs. It ignores `attempts` and `use-vc`, waits 2 s instead of 5, and rejects the whole file
-for one bad line or for the lack of a server. Unlike Go, this uses more than three servers, as earlier releases
-did, and ignores `rotate`, because our few queries need no balancing.
+for one bad line or for the lack of a server. Unlike Go, this uses more than three servers, and ignores `rotate`,
+because our few queries need no balancing.
 """
 
 from __future__ import annotations

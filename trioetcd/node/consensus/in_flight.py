@@ -7,8 +7,8 @@ on this member applying every committed entry in order, and recognizing its own 
    its entry has term T. Terms never decrease along the log. Once an entry of a later term is applied, every committed
    entry of term T has been applied too.
 2. **A later batch.** A leader appends a member's batches in the order in which they were proposed. Once a batch is
-   applied, no earlier batch of the same term can follow it. Leaders before 0.4.0 do not enforce that order, so this
-   rule needs the leader's confirmation. They do ignore messages from earlier terms, so rule 1 always holds.
+   applied, no earlier batch of the same term can follow it. This rule needs the leader's confirmation, because a peer
+   that cannot be dialed is admitted whatever its release (`peer/releases.py`), and one before 0.4.0 keeps no order.
 
 A snapshot replaces entries that this member never sees. A batch that was in flight then may already have been applied,
 so when either rule fires, its outcome is unknown and its writes must not be repeated.

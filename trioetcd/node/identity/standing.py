@@ -147,7 +147,7 @@ class Standing:
         return any(one.directory_id and not one.recorded and one.claim.applied >= index for one in headers)
 
     def judge(self, peer_id: int, header: ClaimHeader | None) -> str | None:
-        """Record a peer's claim, and return the reason for refusing that peer, if any. Earlier releases send none."""
+        """Record a peer's claim, and return the reason for refusing that peer, if any. `header` may be absent."""
         record = self._machine.lineage.record
         if peer_id in record.evicted:
             return EVICTED
@@ -241,7 +241,7 @@ class Standing:
     def note_removal(self, peer_id: int) -> None:
         """Stop if peers report that this member was removed. The removal's log entry may never arrive.
 
-        A peer that an earlier release started with `--force-new-cluster` reports the same to a healthy cluster. So the
+        A peer whose data was forced before 0.5.0 reports the same to a healthy cluster. So the
         reports count only once they leave no majority, or this member has long been without a leader.
         """
         is_new = peer_id not in self._reporting_removal

@@ -1,4 +1,4 @@
-"""Two small files that bind a member to its data directory. Earlier releases ignore both.
+"""Two small files that bind a member to its data directory. Directories from before 0.6.0 lack both.
 
 member/id         the directory's random ID, as 16 hexadecimal digits; drawn anew with every new WAL
 member/stopped    why the directory may not serve again: the log's last index, a newline, and the reason
@@ -22,7 +22,7 @@ _BYTES_MAX: Final = 4096
 
 
 def read_directory_id(filesystem: FileSystem, data_dir: Path) -> int:
-    """Return the ID, or 0 if an earlier release created the directory or the file is damaged."""
+    """Return the ID, or 0 if the directory predates 0.6.0 or the file is damaged."""
     text = _read(filesystem, Layout(data_dir).directory_id) or ""
     return int(text, 16) if re.fullmatch(r"[0-9a-f]{16}\s*", text) else 0
 
@@ -32,7 +32,7 @@ def write_directory_id(filesystem: FileSystem, data_dir: Path, directory_id: int
 
 
 def read_mark(filesystem: FileSystem, data_dir: Path, last_index: int) -> str | None:
-    """Return the reason of the mark, if any. It is void once the log has grown, as under an earlier release."""
+    """Return the reason of the mark, if any. It is void once the log has grown, as it could before 0.6.0."""
     path = Layout(data_dir).stop_mark
     if (text := _read(filesystem, path)) is None:
         return None

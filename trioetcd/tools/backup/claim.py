@@ -9,7 +9,7 @@ writes nothing more there. This needs no clock, but a listing must show every wr
 
 Rivals may all lose a number, and so does the successor of a writer that crashed after step 1. They still leave a
 manifest, because readers take a skipped number for a lost generation, but accept an unfinished upload. A claim has the
-suffix of a temporary file, so that earlier releases too ignore a last folder that has nothing else. It is deleted only
+suffix of a temporary file, so that readers ignore a last folder that has nothing else. It is deleted only
 with its generation: a rival may not have reached step 3 yet.
 """
 

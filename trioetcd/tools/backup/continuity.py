@@ -4,7 +4,7 @@ A backup that starts from a new snapshot compares the identity of the source's h
 with the one in the previous generation, and writes the result to the manifest. That needs no private key. Two backups
 that start together on an empty destination see no previous generation, so the reader compares their identities.
 
-etcd and releases before 0.5.0 have no identity, so their data must be the evidence. The backup stores a *witness*: the
+etcd and backups from before 0.5.0 have no identity, so the data is the evidence. The backup stores a *witness*: the
 newest change in the new snapshot that the previous generation should have too. An encrypted backup cannot read that
 generation, and a public checksum would confirm guesses about values, so the comparison is left to the reader.
 

@@ -12,11 +12,11 @@ from trioetcd.storage.identity.history import NO_HISTORY, History, decode_histor
 from trioetcd.tools.standby.source import Caller, call
 
 _BRANCH_PAUSES_SECONDS: Final = (0.05, 0.1, 0.2, 0.4)
-"""Short in total, because a leader of a release before 0.5.0 never opens a branch."""
+"""Short in total, because a leader without an origin opens no branch (`node/identity/announcer.py`)."""
 
 
 async def fetch_history(cluster: Caller) -> History:
-    """Read the history linearizably. etcd and releases before 0.5.0 have none. May raise `EtcdError`.
+    """Read the history linearizably. etcd has none. May raise `EtcdError`.
 
     A new leader accepts writes just before it opens its branch. This waits for the branch, because a copy that took
     those writes without it could not prove later that the source continues it.

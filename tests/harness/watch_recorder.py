@@ -7,13 +7,11 @@ from typing import Final
 
 import trio
 
+from tests.harness.watch_checks import WatchRecord, check_watch
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.service.watch import WatchSession
 from trioetcd.testing.member import MemoryMember
-from trioetcd.testing.watch_checks import WatchRecord, check_watch
-
-__all__ = ["WatchRecorder", "revision_of", "true_history", "what_was_told_wrong"]
 
 _HISTORY_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.01

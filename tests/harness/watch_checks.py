@@ -14,20 +14,6 @@ from typing import Final
 from trioetcd.api import messages as m
 from trioetcd.client import FROM_KEY
 
-__all__ = [
-    "WatchRecord",
-    "check_atomic",
-    "check_bookmarkable",
-    "check_filter",
-    "check_is_create",
-    "check_ordered",
-    "check_prev_kv",
-    "check_reliable",
-    "check_resumable",
-    "check_unique",
-    "check_watch",
-]
-
 
 @dataclass(kw_only=True)
 class WatchRecord:
