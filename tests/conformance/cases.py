@@ -78,7 +78,10 @@ class Call:
 
 @dataclass(frozen=True)
 class Raw:
-    """Send raw bytes on a new connection and read `answers` responses. With `closes`, expect the server to close."""
+    """Send raw bytes on a new connection and read `answers` responses. With `closes`, expect the server to close.
+
+    Go and h11 explain a malformed request in different words, so only the status of such a rejection is compared.
+    """
 
     data: bytes
     answers: int = 1
@@ -93,10 +96,12 @@ class Raw:
             connection.send(self.data)
             for _ in range(self.answers):
                 try:
-                    seen += session.observe(connection.read_answer(), self)
+                    answer = connection.read_answer()
                 except PeerClosedError:
                     seen.append("connection closed without an answer")
                     break
+                is_malformed = answer.status in (400, 501) and not answer.body.startswith(b"{")
+                seen += [str(answer.status)] if is_malformed else session.observe(answer, self)
             if self.closes:
                 seen.append(f"closed by the server: {connection.closed_by_peer()}")
         return seen

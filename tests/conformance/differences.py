@@ -58,6 +58,10 @@ ON_PURPOSE: dict[str, str] = {
         ("chunked, bare line feeds", "chunked, no size"),
         "The line is rejected, with the error of etcd 3.5.36. etcd 3.5.1 accepts it (CVE-2025-22871).",
     ),
+    **dict.fromkeys(
+        ("the headers b': b'", "the headers b'Content-Length:'", "the request line b'GET /health HTTP/1.01'"),
+        "h11 rejects the request, as RFC 9112 requires. Go's server accepts it.",
+    ),
     "an anonymous nested transaction": (
         "Permissions are checked in nested transactions. etcd 3.5.1 skips the check; 3.5.28 and later perform it "
         "(CVE-2026-33343)."

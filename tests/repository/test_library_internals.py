@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import json
 import logging
 import re
 import sys
@@ -117,6 +118,13 @@ def test_an_asyncio_tasks_finalizer_reports_its_unretrieved_error_once() -> None
         task.__del__()
         task.__del__()
     assert errors == [KeyError]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_json_detects_the_encoding_of_any_text(encoding) -> None:
+    """Used by `util/text_encoding.py`."""
+    content = "name: Zürich".encode(encoding)
+    assert content.decode(json.detect_encoding(content[:4])) == "name: Zürich"
 
 
 def test_hpack_exposes_its_huffman_codec() -> None:

@@ -90,7 +90,7 @@ def as_input(heading: str, example: str) -> Input:
                 "BOM": "\ufeff",
                 "PARTIAL": second[:200] + "\n",
                 "INDENTED": "".join(f"  {line}" for line in second.splitlines(keepends=True)),
-                "RELABELED": second.replace(" CERTIFICATE", " X509 CERTIFICATE"),
+                "RELABELED": second.replace(" CERTIFICATE", " OTHER"),
             }
             return Input("bundle", ["".join(pieces.get(word, f"{word}\n") for word in example.split())])
     assert heading == "Transactions"

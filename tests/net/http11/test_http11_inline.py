@@ -202,7 +202,7 @@ async def test_an_invalid_pipelined_request_gets_400_after_the_pending_response(
     assert await rig.exchange(b"rub bish\r\n\r\n") == b""
     call.answer()
     received = await rig.received()
-    assert received.startswith(ok(b"slow") + b"HTTP/1.1 400 Bad Request\r\n")
+    assert received.startswith(ok(b"slow") + b"HTTP/1.1 400 Bad Request: illegal request line\r\n")
     assert await ends(rig)
 
 

@@ -127,8 +127,9 @@ async def test_an_invalid_pipelined_request_is_rejected_after_earlier_responses(
     with pytest.raises(BadRequest) as caught:
         await peer.connection.next_request()
     await peer.connection.refuse(caught.value)
-    head = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
-    assert await peer.received() == expected(b"") + head + b"400 Bad Request"
+    error = b"400 Bad Request: illegal request line"
+    head = b"HTTP/1.1 %b\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n" % error
+    assert await peer.received() == expected(b"") + head + error
     assert await peer.connection.next_request() is None
 
 

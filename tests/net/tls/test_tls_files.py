@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -52,7 +53,7 @@ def test_pem_formatting_variants_are_loaded(pair: KeyPair, saved: object) -> Non
     load(pair)
 
 
-@pytest.mark.parametrize("prefix", ["#", "//", "// ", ";", "  ; ", "REM ", "-- ", "-", "<!-- "])
+@pytest.mark.parametrize("prefix", ["#", "//", "// ", ";", "  ; ", "REM ", "-- ", "-", "<!-- ", "§"])
 @pytest.mark.parametrize("lines", [1, 1000], ids=["first line", "all lines"])
 def test_a_certificate_that_is_commented_out_is_skipped(
     pair: KeyPair, authority: Authority, prefix: str, lines: int
@@ -79,14 +80,35 @@ def test_concatenated_files_keep_all_their_certificates(pair: KeyPair, authority
     assert read_certificates(authority.file, lambda _: content) == both
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-@pytest.mark.parametrize("invisible", "\xa0\u200b\u200e\u2060\u3000")
+@pytest.mark.parametrize(
+    ("invisible", "encoding"),
+    [("\xa0", "latin-1"), *product("\xa0\xad\u2003\u200b\u200e\u202f\u2060\u3000", ["utf-8", "utf-16"])],
+)
 def test_an_invisible_character_does_not_comment_a_certificate_out(
     pair: KeyPair, authority: Authority, invisible: str, encoding: str
 ) -> None:
     both = [authority.file.path.read_text(), pair.certificate.path.read_text()]
     content = invisible.join(both).encode(encoding)
     assert read_certificates(authority.file, lambda _: content) == both
+
+
+@pytest.mark.parametrize("encodings", [("utf-8", "utf-16"), ("utf-8", "utf-16-le"), ("utf-16", "utf-8")])
+def test_a_certificate_that_was_appended_in_another_encoding_is_not_skipped(pair, authority, encodings) -> None:
+    """Windows PowerShell's `>>` appends UTF-16 to any file."""
+    both = [authority.file.path.read_text(), pair.certificate.path.read_text()]
+    with pytest.raises(BadFile, match="mixes UTF-16 with another encoding"):
+        read_certificates(authority.file, lambda _: b"".join(map(str.encode, both, encodings)))
+
+
+def test_a_certificate_with_another_label_is_not_skipped(pair: KeyPair, authority: Authority) -> None:
+    first, second = authority.file.path.read_text(), pair.certificate.path.read_text()
+
+    def read(label):
+        return read_certificates(authority.file, lambda _: (first + second.replace("CERTIFICATE", label)).encode())
+
+    assert read("X509 CERTIFICATE") == read("X.509 CERTIFICATE") == [first, second]
+    with pytest.raises(BadFile, match="trust settings would be ignored"):
+        read("TRUSTED CERTIFICATE")
 
 
 @pytest.mark.parametrize("quote", "\"'")

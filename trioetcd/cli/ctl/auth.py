@@ -16,7 +16,7 @@ from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.keys import key_range
 from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
-from trioetcd.cli.ctl.stdin import read_line
+from trioetcd.cli.ctl.stdin import read_password
 from trioetcd.cli.file_argument import FileArgument
 from trioetcd.client import FROM_KEY, EtcdError
 
@@ -125,7 +125,7 @@ def user() -> None:
 def _prompt_password(call: Invocation, name: str, *, interactive: bool) -> str:
     with call.outside_timeout():
         if not interactive:
-            return read_line().strip()
+            return read_password() or ""
         if not (first := prompt_password(f"Password of {name}")):
             raise bad_arguments("empty password")
         if first != prompt_password(f"Type password of {name} again for confirmation"):

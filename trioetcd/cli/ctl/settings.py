@@ -19,7 +19,7 @@ from click.core import ParameterSource
 from trioetcd.cli.client_tls import client_tls
 from trioetcd.cli.ctl.arguments import CtlCommand, OneOf, Unreadable, is_etcdctl
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
-from trioetcd.cli.ctl.stdin import read_line
+from trioetcd.cli.ctl.stdin import read_password
 from trioetcd.cli.foreign_flags import write_out_remedy
 from trioetcd.cli.leading import LeadingOption, defer_unknown, take_leading
 from trioetcd.util.go_values import duration_seconds
@@ -223,10 +223,9 @@ def prompt_password(prompt: str) -> str:
     if sys.stdin.isatty():
         typed: str = click.prompt(prompt, hide_input=True, err=True)
         return typed
-    line = read_line()
-    if not line:
+    if (password := read_password()) is None:
         raise bad_arguments(f"{prompt}: reached the end of standard input without reading a password")
-    return line.rstrip("\r\n")
+    return password
 
 
 def credentials_of(user: str, password: str, *, prompt: str = "Password") -> tuple[str, str] | None:

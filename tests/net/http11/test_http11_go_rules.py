@@ -1,4 +1,4 @@
-"""Headers that h11 rejects are parsed again with Go's rules."""
+"""Requests are accepted or rejected as by Go's server, unless only Go accepts a malformed one."""
 
 from __future__ import annotations
 
@@ -29,8 +29,7 @@ def reader() -> RequestReader:
         (b"GET /x HTTP/1.2\r\nHost: a\r\n\r\n", "GET", "/x", b""),
         (b"GET /x HTTP/1.1\nHost: a\n\n", "GET", "/x", b""),
         (b"GET /x HTTP/1.1\r\nHost: a\r\nA: b\r\n c\r\n\r\n", "GET", "/x", b""),
-        (b"GET /x HTTP/1.1\r\nHost: a\r\n: b\r\n\r\n", "GET", "/x", b""),
-        (b"GET /\xff HTTP/1.1\r\nHost: a\r\n\r\n", "GET", "/\xff", b""),
+        (b"GET /\xff HTTP/1.1\r\nHost: a\r\n\r\n", "GET", "/%FF", b""),
         (b"PUT /x HTTP/1.1\nHost: a\nContent-Length: 3\n\nabc", "PUT", "/x", b"abc"),
         (b"PUT /x HTTP/1.1\nHost: a\nContent-Length: 3\nContent-Length: 3\n\nabc", "PUT", "/x", b"abc"),
         (CHUNKED.replace(b"POST", b"FOO") + b"3;x=y\r\nabc\r\n1 \r\nd\r\n0\r\nT: u\r\n\r\n", "FOO", "/", b"abcd"),
@@ -62,33 +61,25 @@ def test_pipelined_standard_and_nonstandard_requests_are_parsed_however_input_is
     assert not reader.in_head
 
 
-def test_falling_back_to_the_go_compatible_parser_does_not_duplicate_the_previous_request(
-    reader: RequestReader,
-) -> None:
-    good = b"PUT /good HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
-    [first] = read(reader, good + b"FOO /o")
-    assert (first.target, first.body) == ("/good", b"abc")
-    [second, third] = read(reader, b"dd HTTP/1.1\r\nHost: a\r\n\r\n" + good)
-    assert (second.method, second.target, third.target) == ("FOO", "/odd", "/good")
-
-
 @pytest.mark.parametrize(
     ("data", "text"),
     [
-        (LINE + HOST + b"A b: c\r\n\r\n", "400 Bad Request: invalid header name"),
+        (LINE + HOST + b"A b: c\r\n\r\n", "400 Bad Request: illegal header line"),
         (LINE + HOST + b"A: \x01\r\n\r\n", "400 Bad Request: invalid header value"),
-        (LINE + HOST + b"A\r\n\r\n", "400 Bad Request"),
-        (LINE + b" A: b\r\n\r\n", "400 Bad Request"),
-        (LINE + HOST + HOST + b"\r\n", "400 Bad Request: too many Host headers"),
+        (LINE + HOST + b"A\r\n\r\n", "400 Bad Request: illegal header line"),
+        (LINE + b" A: b\r\n\r\n", "400 Bad Request: continuation line at start of headers"),
+        (LINE + HOST + HOST + b"\r\n", "400 Bad Request: Found multiple Host: headers"),
         (LINE + b"Host: a b\r\n\r\n", "400 Bad Request: malformed Host header"),
-        (LINE + b"\r\n", "400 Bad Request: missing required Host header"),
-        (b"G(T / HTTP/1.1\r\nHost: a\r\n\r\n", "400 Bad Request"),
-        (b"GET /\x01 HTTP/1.1\r\nHost: a\r\n\r\n", "400 Bad Request"),
+        (LINE + b"\r\n", "400 Bad Request: Missing mandatory Host: header"),
+        (b"G(T / HTTP/1.1\r\nHost: a\r\n\r\n", "400 Bad Request: illegal request line"),
+        (b"GET /\x01 HTTP/1.1\r\nHost: a\r\n\r\n", "400 Bad Request: illegal request line"),
         (b"GET nope HTTP/1.1\r\nHost: a\r\n\r\n", "400 Bad Request"),
         (b"GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n", "400 Bad Request"),
-        (LINE + HOST + b"Content-Length: x\r\n\r\n", "400 Bad Request"),
-        (LINE + HOST + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\n", "400 Bad Request"),
-        (LINE + HOST + b"Transfer-Encoding: gzip\r\n\r\n", "501 Not Implemented"),
+        (LINE + HOST + b"Content-Length: x\r\n\r\n", "400 Bad Request: bad Content-Length"),
+        (LINE + HOST + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\n",
+         "400 Bad Request: conflicting Content-Length headers"),
+        (LINE + HOST + b"Transfer-Encoding: gzip\r\n\r\n",
+         "501 Not Implemented: Only Transfer-Encoding: chunked is supported"),
         (LINE + HOST + b"Expect: magic\r\n\r\n", "417 Expectation Failed"),
         (LINE + HOST + b"A: " + b"b" * 5000, "431 Request Header Fields Too Large"),
         (b"FOO / HTTP/1.1\r\nA: " + b"b" * 5000, "431 Request Header Fields Too Large"),
