@@ -27,6 +27,7 @@ BUG_NAMED = {bug.name: bug for bug in BUGS}
 KINDS = (
     "lost",
     "doubled",
+    "read request doubled",
     "reordered",
     "cut off",
     "partition",

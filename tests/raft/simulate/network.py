@@ -55,6 +55,10 @@ class Network:
             if plan.duplicates and chance.random() < plan.duplicates:
                 self._world.count("doubled")
                 self._deliver_after(chance.randrange(plan.delay_max * 4), message)
+            if plan.duplicates and message.type is MessageType.READ_INDEX:
+                # These requests have no term, so a copy is still served long afterward.
+                self._world.count("read request doubled")
+                self._deliver_after(chance.randrange(2 * plan.election_tick * TICK), message)
 
     def _delay(self, link: tuple[int, int]) -> int:
         """Links preserve message order, unless a message is chosen to arrive early or late."""
