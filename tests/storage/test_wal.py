@@ -184,6 +184,23 @@ def test_a_batch_over_the_record_size_limit_is_split_and_an_entry_over_the_limit
     assert contents.hard_state == HardState(1, 1, 5)
 
 
+def test_each_part_of_a_split_batch_survives_a_power_cut_with_its_term_and_commit_index() -> None:
+    """Otherwise a member could hold entries of a term that it does not remember, or lose a change's commit."""
+    kept_counts = set()
+    for seed in range(60):
+        fs = MemoryFileSystem()
+        log = created(fs)
+        log.append(HardState(1, 1, 1), entries(1, 1))
+        log.sync()
+        log.append(HardState(2, 3, 50), entries(2, 61, term=2, size=100))
+        fs.crash(Random(seed), Random(seed).choice(list(CrashMode)))
+        _, contents = WriteAheadLog.open(fs=fs, directory=WAL, start=START)
+        last = contents.entries[-1].index
+        assert contents.hard_state == (HardState(1, 1, 1) if last == 1 else HardState(2, 3, min(last, 50))), seed
+        kept_counts.add(last)
+    assert kept_counts - {1, 61}, "no power cut kept only a part"
+
+
 def test_open_reads_from_a_snapshot_marker_and_older_segments_can_be_purged() -> None:
     fs = MemoryFileSystem()
     log = created(fs)
