@@ -115,6 +115,28 @@ def for_each_client(test: Callable[..., Any]) -> Callable[..., None]:
     return pytest.mark.parametrize("flavor", FLAVORS.values(), ids=list(FLAVORS))(run)
 
 
+def decorating(block: Any) -> Callable[[Any], Any]:
+    """Return a block as a decorator of `async def`. The blocking client gets the same body as a plain function."""
+    if not isinstance(block, AsyncSyntax):
+        return block
+
+    def decorate(function: Any) -> Any:
+        @block.target
+        def plain(*args: Any) -> Any:
+            try:
+                function(*args).send(None)
+            except StopIteration as stop:
+                return stop.value
+            raise AssertionError("without an event loop, the coroutine must not suspend")
+
+        async def call(*args: Any) -> Any:
+            return plain(*args)
+
+        return call
+
+    return decorate
+
+
 def _invoke(function: Callable[[], Any], *, is_exit: bool = False) -> Any:
     return function()
 

@@ -1,4 +1,4 @@
-"""A block that decorates a function is held while the body runs, whatever the kind of the function."""
+"""A block that decorates a function is held while the body runs, for each kind of function that it accepts."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-import trio
 
 from tests.client.blocks import BLOCKS
-from tests.client.flavors import FLAVORS, PATIENCE_SECONDS, Blocking, for_each_client
+from tests.client.flavors import FLAVORS, PATIENCE_SECONDS, Blocking, decorating, for_each_client
 from trioetcd import embed
 from trioetcd.client import LeaseLost, LockTimeout
+from trioetcd.client.decorators import decorate
 from trioetcd.client.recipes import lock_attempt
 from trioetcd.embed import aio as aio_embed
 from trioetcd.embed import blocking as blocking_embed
@@ -88,14 +88,12 @@ async def finish(function):
     return await function(1) if inspect.iscoroutinefunction(function) else function(1)
 
 
+async def done():
+    return "done"
+
+
 def kinds_for(flavor):
-    return KINDS if isinstance(flavor, Blocking) else [kind for kind in KINDS if kind != "generator"]
-
-
-def is_free(client):
-    """Leaving a block in a hurry may revoke its lease in the background."""
-    with client.lock("l", timeout=PATIENCE_SECONDS):
-        return True
+    return ["function"] if isinstance(flavor, Blocking) else [kind for kind in KINDS if kind != "generator"]
 
 
 # -- every block and every kind
@@ -158,7 +156,7 @@ def test_an_embedded_member_runs_during_the_body(name, kind, tmp_path):
     if kind in kinds_for(FLAVORS[name]):
         FLAVORS[name].run(test)
     else:
-        with pytest.raises(TypeError, match="define the generator with `async def`"):
+        with pytest.raises(TypeError, match="cannot decorate"):
             FLAVORS[name].run(test)
     assert not is_running()
 
@@ -176,8 +174,7 @@ async def test_a_virtual_cluster_runs_during_an_async_generator(autojump_clock):
     assert await finish(etcd.running()(define("async generator", lambda: etcd.cluster.members[0].is_running)))
 
 
-@pytest.mark.parametrize("kind", KINDS)
-async def test_a_simulated_disk_is_locked_during_the_body(kind):
+def test_a_simulated_disk_is_locked_during_the_body():
     disk, path = MemoryFileSystem(), Path("/data")
 
     def lock_again():
@@ -185,7 +182,7 @@ async def test_a_simulated_disk_is_locked_during_the_body(kind):
             pass
 
     with pytest.raises(DirectoryInUse):
-        await finish(disk.lock(path)(define(kind, lock_again)))
+        disk.lock(path)(lock_again)()
     lock_again()
 
 
@@ -204,64 +201,38 @@ async def test_frameworks_see_the_kind_and_the_signature_of_the_function(flavor,
                 assert (decorated.__name__, decorated.__doc__) == (function.__name__, "Documented.")
 
 
-async def test_methods_partials_and_callable_objects_have_the_kind_of_their_function(client):
-    lock = client.lock("l")
+async def test_methods_partials_and_callable_objects_have_the_kind_of_their_function(etcd, client):
+    async with FLAVORS["trio"].connect(etcd.endpoints) as own:
+        lock = own.lock("l")
 
-    class Job:
-        async def __call__(self, _):
-            return lock.locked()
+        class Job:
+            async def __call__(self, _):
+                yield await lock.locked()
 
-        @lock
-        def method(self, _):
-            yield lock.locked()
+            @lock
+            async def method(self, _):
+                yield await lock.locked()
 
-    @types.coroutine
-    def old_style(_):
-        yield from ()
-        return lock.locked()
+        @types.coroutine
+        def old_style(_):
+            yield from ()
+            return client.lock("l").locked()
 
-    functions = [Job().method, *map(lock, [Job(), partial(Job()), Job().__call__, old_style])]
-    assert [await finish(function) for function in functions] == [True] * 5
+        functions = [Job().method, *map(lock, [Job(), partial(Job()), Job().__call__, old_style])]
+        assert [await finish(function) for function in functions] == [True] * 5
 
 
 # -- the protocols of generators
 
 
-def test_a_generator_receives_what_is_sent_and_thrown(client):
-    lock, seen = client.lock("l"), []
-
-    @lock
-    def talk():
-        try:
-            seen.append((yield 1))
-            try:
-                yield 2
-            except KeyError as error:
-                yield error.args[0]
-            return "result"
-        finally:
-            seen.append(lock.locked())
-
-    generator = talk()
-    assert not lock.locked()
-    assert [next(generator), generator.send("sent"), generator.throw(KeyError("thrown"))] == [1, 2, "thrown"]
-    with pytest.raises(StopIteration, match="result"):
-        next(generator)
-    next(generator := talk())
-    with pytest.raises(ValueError, match="not caught"):
-        generator.throw(ValueError("not caught"))
-    next(generator := talk())
-    generator.close()
-    for _ in talk():
-        break
-    assert seen == ["sent", True, True, True, True]
-    assert is_free(client)
-
-
 @pytest.mark.slow(quick_cases=1)
-@for_each_client
-async def test_an_async_generator_receives_what_is_sent_and_thrown(flavor, etcd):
-    async with flavor.connect(etcd.endpoints) as client:
+@for_each_loop
+def test_an_async_generator_receives_what_is_sent_and_thrown(loop, etcd):
+    loop.run(partial(talk_to_generator, loop, etcd))
+
+
+async def talk_to_generator(loop, etcd):
+    async with loop.connect(etcd.endpoints) as client:
         lock, seen = client.lock("l"), []
 
         @bare(lock)
@@ -288,10 +259,9 @@ async def test_an_async_generator_receives_what_is_sent_and_thrown(flavor, etcd)
         assert await lock.acquire(timeout=PATIENCE_SECONDS)
 
 
-def test_asyncio_closes_an_unfinished_generator_once_at_shutdown(client, caplog):
-    lock, kept, seen = client.lock("l"), [], []
+def test_asyncio_closes_an_unfinished_generator_once_at_shutdown(caplog):
+    lock, kept, seen = asyncio.Lock(), [], []
 
-    @lock
     async def endless():
         try:
             yield
@@ -300,15 +270,14 @@ def test_asyncio_closes_an_unfinished_generator_once_at_shutdown(client, caplog)
             seen.append(lock.locked())
 
     async def main():
-        kept.append(endless())
+        kept.append(decorate(endless, lambda: lock, is_async=True)())
         await anext(kept[0])
 
     asyncio.run(main())
-    assert (seen, caplog.messages, is_free(client)) == ([True], [], True)
+    assert (seen, caplog.messages, lock.locked()) == ([True], [], False)
 
 
-@pytest.mark.parametrize("kind", KINDS)
-async def test_a_lost_lock_interrupts_the_body(client, etcd, kind):
+def test_a_lost_lock_interrupts_the_body(client, etcd):
     def lose():
         with etcd.connect() as other:
             other.delete("l/", prefix=True)
@@ -316,51 +285,10 @@ async def test_a_lost_lock_interrupts_the_body(client, etcd, kind):
             next(watch)
 
     with pytest.raises(LeaseLost):
-        await finish(client.lock("l")(define(kind, lose)))
+        client.lock("l")(lose)()
 
 
 # -- tasks and threads take turns
-
-
-@pytest.mark.slow(quick_cases=2)
-@pytest.mark.parametrize("blocks", ["one lock", "two locks", "campaign"])
-@for_each_loop
-def test_coroutines_with_a_blocking_block_take_turns_without_blocking_their_loop(client, loop, blocks):
-    make = client.election("e").campaign if blocks == "campaign" else partial(client.lock, "l")
-    first, steps = make(), []
-    sleep = trio.sleep if loop is FLAVORS["trio"] else asyncio.sleep
-
-    async def work():
-        steps.append("in")
-        while len(steps) == 1 and len(client.leases().leases) < 3:
-            await sleep(0.001)
-        await sleep(0)
-        steps.append("out")
-
-    async def test():
-        async with loop.group() as start:
-            await start(first(work), first(work), (make() if blocks == "two locks" else first)(work))
-
-    loop.run(test)
-    assert steps == ["in", "out"] * 3
-
-
-@for_each_loop
-def test_a_coroutine_that_stops_waiting_for_a_blocking_lock_leaves_the_queue(client, loop):
-    async def work(_):
-        pytest.fail("the lock is held")
-
-    async def test():
-        with pytest.raises(TimeoutError):
-            await loop.within(0.05, None, client.lock("l")(work))
-        with pytest.raises(TimeoutError, match="no response within"):
-            await client.within(0.05).lock("l")(work)(None)
-        with pytest.raises(LockTimeout):
-            await client.lock("l", timeout=0)(work)(None)
-
-    with client.lock("l"):
-        loop.run(test)
-    assert is_free(client)
 
 
 @pytest.mark.slow(quick_cases=1)
@@ -369,7 +297,7 @@ async def test_other_threads_and_tasks_wait_for_a_decorated_call(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         steps = []
 
-        @bare(client.lock("l"))
+        @decorating(client.lock("l"))
         async def work():
             steps.append("in")
             if len(steps) == 1:
@@ -384,9 +312,9 @@ async def test_other_threads_and_tasks_wait_for_a_decorated_call(flavor, etcd):
 
 
 def test_a_pooled_thread_waits_for_a_generator_that_it_started_for_another_request(client):
-    @client.lock("l")
     def dependency():
-        yield
+        with client.lock("l"):
+            yield
 
     first, second = dependency(), dependency()
     with ThreadPoolExecutor(1) as pool:
@@ -421,36 +349,18 @@ async def test_a_nested_call_raises_instead_of_waiting_forever(flavor, etcd, nam
                 async for _ in items:
                     await function()
 
-        inner = partial(finish, bare(lock)(define("coroutine", lambda: "done")))
-        decorated = bare(lock)(call)
+        inner, decorated = decorating(lock)(done), decorating(lock)(call)
         cases = [(decorated, inner), (decorated, with_block), (decorated, lock.acquire), (with_block, inner)]
-        for outer, nested in [*cases, (in_a_loop, inner)]:
+        for outer, nested in cases if isinstance(flavor, Blocking) else [*cases, (in_a_loop, inner)]:
             with pytest.raises(RuntimeError, match="not reentrant, and the caller is already inside"):
                 await outer(nested)
             assert await inner() == "done"
 
 
-@pytest.mark.parametrize("inner", KINDS)
-@pytest.mark.parametrize("outer", KINDS)
-def test_a_blocking_lock_refuses_nested_functions_of_any_kind(client, outer, inner):
-    lock = client.lock("l")
-    nested = partial(FLAVORS["blocking"].run, partial(finish, lock(define(inner, None))))
-    with pytest.raises(RuntimeError, match="not reentrant"):
-        FLAVORS["blocking"].run(partial(finish, lock(define(outer, nested))))
-
-
-def test_a_generator_that_another_thread_resumes_cannot_nest_a_call(client):
-    lock = client.lock("l")
-    next(generator := lock(define("generator", lock(int)))(1))
-    with ThreadPoolExecutor(1) as pool, pytest.raises(RuntimeError, match="not reentrant"):
-        pool.submit(next, generator).result(PATIENCE_SECONDS)
-
-
-@pytest.mark.parametrize("name", ["asyncio", "blocking"])
-def test_an_async_generator_that_another_task_resumes_cannot_nest_a_call(etcd, name):
+def test_an_async_generator_that_another_task_resumes_cannot_nest_a_call(etcd):
     async def main():
-        async with FLAVORS[name].connect(etcd.endpoints) as client:
-            lock = bare(client.lock("l"))
+        async with FLAVORS["asyncio"].connect(etcd.endpoints) as client:
+            lock = client.lock("l")
 
             @lock
             async def items():
@@ -472,10 +382,10 @@ def test_a_plain_call_does_not_block_the_loop_whose_task_holds_the_lock(client, 
         with pytest.raises(RuntimeError, match="not reentrant"):
             lock(print)()
 
-    @lock
     async def test():
-        async with loop.group() as start:
-            await start(other_task)
+        with lock:
+            async with loop.group() as start:
+                await start(other_task)
 
     loop.run(test)
 
@@ -489,14 +399,14 @@ async def test_a_nested_wait_that_can_end_is_not_refused(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
         limited, lock = client.lock("l", timeout=0), client.lock("l")
         with pytest.raises(LockTimeout, match=r"^the lock b'l' is still held$"):
-            await bare(limited)(call)(partial(bare(limited)(call), None))
-        assert await bare(lock)(call)(partial(lock.acquire, blocking=False)) is False
+            await decorating(limited)(call)(partial(decorating(limited)(call), None))
+        assert await decorating(lock)(call)(partial(lock.acquire, blocking=False)) is False
 
         async def enter(client):
-            await bare(client.lock("l"))(call)(None)
+            await decorating(client.lock("l"))(call)(None)
 
         with pytest.raises(TimeoutError):  # two objects wait for each other
-            await bare(lock)(call)(partial(flavor.within, 0.1, client, enter))
+            await decorating(lock)(call)(partial(flavor.within, 0.1, client, enter))
 
 
 def test_a_nested_call_with_a_deadline_times_out(client):
@@ -531,14 +441,14 @@ async def test_a_nested_reader_waits_for_a_writer_that_gives_up(flavor, etcd, cl
         client.lease_revoke(lease)
 
     async with flavor.connect(etcd.endpoints) as own:
-        reader, writer, has_ended = bare(own.read_lock("l")), threading.Thread(target=give_up), threading.Event()
+        reader, writer, has_ended = decorating(own.read_lock("l")), threading.Thread(target=give_up), threading.Event()
 
         @reader
         async def outer():
             await own.put(f"l/write/{lease:x}", "", lease=lease)
             writer.start()
             try:
-                return await finish(reader(define("coroutine", lambda: "done")))
+                return await reader(done)()
             finally:
                 has_ended.set()
                 writer.join()
@@ -551,8 +461,8 @@ async def test_a_nested_reader_waits_for_a_writer_that_gives_up(flavor, etcd, cl
 async def test_nested_readers_are_refused_only_behind_a_writer(flavor, etcd, monkeypatch):
     monkeypatch.setattr(lock_attempt, "_WRITER_SECONDS", 0.01)
     async with flavor.connect(etcd.endpoints) as client:
-        reader = bare(client.read_lock("l"))
-        inner = partial(finish, reader(define("coroutine", lambda: "done")))
+        reader = decorating(client.read_lock("l"))
+        inner = reader(done)
 
         async def write():
             async with client.write_lock("l"):
@@ -571,10 +481,9 @@ async def test_nested_readers_are_refused_only_behind_a_writer(flavor, etcd, mon
             await outer()
 
 
-@pytest.mark.parametrize("name", ["asyncio", "blocking"])
-def test_a_call_waits_for_a_dropped_async_generator_that_asyncio_closes(etcd, name):
+def test_a_call_waits_for_a_dropped_async_generator_that_asyncio_closes(etcd):
     async def main():
-        async with FLAVORS[name].connect(etcd.endpoints) as client:
+        async with FLAVORS["asyncio"].connect(etcd.endpoints) as client:
 
             @bare(client.lock("l"))
             async def items():

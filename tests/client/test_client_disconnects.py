@@ -61,11 +61,11 @@ def streams(blocking_lock, aio_lock):
             while True:
                 yield CHUNK
 
-    @blocking_lock
-    async def blocking_decorated():
-        while True:
-            await asyncio.sleep(0)
-            yield CHUNK
+    async def blocking_in_task():
+        with blocking_lock:
+            while True:
+                await asyncio.sleep(0)
+                yield CHUNK
 
     async def asyncio_with():
         async with aio_lock:
@@ -73,11 +73,11 @@ def streams(blocking_lock, aio_lock):
                 await asyncio.sleep(0)
                 yield CHUNK
 
-    return {one.__name__: one for one in (blocking_with, blocking_decorated, asyncio_with)}
+    return {one.__name__: one for one in (blocking_with, blocking_in_task, asyncio_with)}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stream", ["blocking_with", "blocking_decorated", "asyncio_with"])
+@pytest.mark.parametrize("stream", ["blocking_with", "blocking_in_task", "asyncio_with"])
 @pytest.mark.parametrize("serving", [serving_aiohttp, serving_starlette])
 def test_a_disconnect_frees_the_lock(serving, stream, monkeypatch):
     async def main():

@@ -99,17 +99,17 @@ def in_function(block):
 
 
 def in_generator(block):
-    @block
     def generator():
-        yield
+        with block:
+            yield
 
     list(generator())
 
 
 def in_coroutine(block):
-    @block
     async def coroutine():
-        pass
+        with block:
+            pass
 
     with suppress(StopIteration):
         coroutine().send(None)
