@@ -23,8 +23,8 @@ def subject_kind() -> str:
 
 
 def subject_flags() -> list[str]:
-    """Return extra flags for trioetcd. Alarms must stay active until disarmed, as they do in etcd."""
-    return ["--quota-alarm-auto-disarm=false", *os.environ.get(FLAGS_VARIABLE, "").split()]
+    """Return the flags that give trioetcd etcd's defaults: alarms last until disarmed, and any origin is allowed."""
+    return ["--quota-alarm-auto-disarm=false", "--cors=*", *os.environ.get(FLAGS_VARIABLE, "").split()]
 
 
 MEMBERS = Call("/v3/cluster/member/list", {}, hide=("ID",), unordered=("members",))

@@ -82,9 +82,9 @@ async def test_cors_headers_are_sent_only_to_allowed_origins(autojump_clock: Moc
         for method, path in (("POST", "/v3/maintenance/status"), ("GET", "/version"), ("OPTIONS", "/x")):
             listed = await ask(cluster, method, path, host="etcd", Origin=ORIGIN)
             assert listed.headers[b"access-control-allow-origin"] == ORIGIN.encode()
-            for fields in ({"Origin": "http://pages"}, {}):
+            for fields, status in (({"Origin": "http://pages"}, 403), ({}, listed.status)):
                 other = await ask(cluster, method, path, host="etcd", **fields)
-                assert other.status == listed.status
+                assert other.status == status
                 assert b"access-control-allow-origin" not in other.headers
 
 

@@ -18,6 +18,7 @@ from trioetcd.net.http11 import (
     Request,
     ServerConnection,
 )
+from trioetcd.net.http11.rebinding import may_be_rebound
 from trioetcd.net.sockets import accept
 from trioetcd.net.sockets.connection_limit import ConnectionLimit, Slot
 from trioetcd.net.tls.listener import TlsListener, open_accepted
@@ -153,7 +154,7 @@ class PeerServer:
             return self._unknown(request)
         if request.method not in route.method.split(", "):
             return Reply(405, b"Method Not Allowed\n", (TEXT, (b"Allow", route.method.encode())))
-        if b"origin" in request.headers:  # browsers add it to every POST, and members never send it
+        if b"origin" in request.headers or may_be_rebound(request):  # browsers send an origin with every POST
             return self._refused(request, Refusal(403, "web pages may not send requests to a peer URL"), 0)
         try:
             return await route.serve(Exchange(request, connection, guard, rest))

@@ -25,9 +25,11 @@ from trioetcd.client.client import open_channel
 from trioetcd.client.transport.endpoints import network as client_network
 from trioetcd.client.transport.endpoints import parse_endpoint
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_urls
+from trioetcd.config.build import parse_origins
 from trioetcd.config.discovery import SrvDiscovery
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
+from trioetcd.frontend.http.browsers import BrowserPolicy
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.tls.certificate import parse_certificate
 from trioetcd.net.tls.expiry import file_expiries
@@ -82,6 +84,9 @@ def run_grpc_proxy(options: Mapping[str, Any]) -> int:
 async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logger) -> None:
     scheme, _, address = options["listen_addr"].rpartition("://")
     (listen,) = parse_urls(f"http://{address}")
+    advertised = options["advertise_client_url"] or address
+    hosts = (listen.host, advertised.rpartition("://")[2].partition(":")[0])
+    settings = settings._replace(browsers=BrowserPolicy(parse_origins(options["cors"]), hosts=hosts))
     tls = _client_tls(options, listen, log)
     if tls is not None:
         listen = listen._replace(scheme="https")
@@ -110,7 +115,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
         )
         registry = Registry(
             upstream=upstream,
-            own=ProxyAddress(socket.gethostname(), options["advertise_client_url"] or address),
+            own=ProxyAddress(socket.gethostname(), advertised),
             prefix=options["resolver_prefix"].rstrip("/"),
             lease_seconds=options["resolver_ttl"],
             log=log,

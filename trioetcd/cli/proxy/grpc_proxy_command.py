@@ -33,6 +33,7 @@ _TEXTS: Final = (
     ("listen-cipher-suites", "", "Comma-separated TLS 1.2 cipher suites, by their Go names."),
     ("data-dir", "default.proxy", "Directory for the --auto-tls certificate."),
     ("metrics-addr", "", "Additional URL that serves only metrics and health checks."),
+    ("cors", "", "Comma-separated origins whose web pages may call this proxy; * allows all."),
 )
 _SWITCHES: Final = (
     ("auto-tls", "Enable TLS for clients with a self-signed certificate."),

@@ -14,6 +14,7 @@ from trioetcd.api.services import Rpc
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
 from trioetcd.frontend.clients import METRICS_CONNECTIONS_MAX
 from trioetcd.frontend.grpc import GrpcServer, Keepalive, build_methods
+from trioetcd.frontend.http.browsers import BrowserPolicy
 from trioetcd.frontend.http.health import HealthResult
 from trioetcd.frontend.http.pages import HealthHandler, get_pages, metrics_page
 from trioetcd.frontend.http.pprof import pprof_rows
@@ -167,6 +168,7 @@ class ProxySettings(NamedTuple):
     """Log every call at debug level."""
     isolates_errors: bool = False
     """See `ClientListener`."""
+    browsers: BrowserPolicy = BrowserPolicy()
 
 
 async def run_proxy(
@@ -197,13 +199,15 @@ async def run_proxy(
         )
         view = ProxyView(services, upstream, _log_every_call(log) if settings.logs_calls else None, certificates)
         max_request_bytes = settings.max_request_bytes
-        pages = _proxy_pages(view, upstream, Cors())
+        cors = Cors(settings.browsers.origins)
+        pages = _proxy_pages(view, upstream, cors)
         if sample_stacks is not None:
-            pages |= pprof_rows(sample=sample_stacks, command_line=(), cors=Cors())
+            pages |= pprof_rows(sample=sample_stacks, command_line=(), cors=cors)
         if metrics_listeners:
             metrics_listener = ClientListener(
                 listeners=metrics_listeners,
                 routes=Routes(_proxy_pages(view, upstream, Cors(())), cors=Cors(()), has_gateway=False),
+                browsers=settings.browsers,
                 log=log,
                 connections_max=METRICS_CONNECTIONS_MAX,
                 name="metrics",
@@ -212,7 +216,8 @@ async def run_proxy(
             await background.start(metrics_listener.run)
         listener = ClientListener(
             listeners=listeners,
-            routes=build_routes(member=view, max_request_bytes=max_request_bytes, more=pages),
+            routes=build_routes(member=view, max_request_bytes=max_request_bytes, cors=cors, more=pages),
+            browsers=settings.browsers,
             grpc=GrpcServer(
                 methods=build_methods(member=view, max_request_bytes=max_request_bytes),
                 keepalive=settings.keepalive,
