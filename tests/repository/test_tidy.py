@@ -94,7 +94,7 @@ BANS = (
             *("client/blocking_runner.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
             *("client/log.py", "client/result.py", "client/statements.py", "client/thread_lookups.py"),
             "testing/simulation.py",  # keeps other threads from drawing the scheduler's random numbers
-            *("testing/aio_loop.py", "testing/aio_clients.py", "testing/guest.py"),
+            *("testing/aio_loop.py", "testing/aio_clients.py", "testing/guest.py", "testing/offline.py"),
         ),
     ),
     Ban(

@@ -12,13 +12,13 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 import pytest
 import trio
 
-from trioetcd.client import LeaseLost, Tls, aio, aio_runner, blocking, connect, real_network
+from trioetcd.client import LeaseLost, Tls, aio, blocking, connect, simulation
 from trioetcd.embed.aio import embed
 from trioetcd.testing.aio_virtual import AioVirtualEtcd
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.virtual import VirtualEtcd
 
-REAL_NETWORK = r"would reach the real network; open trioetcd\.client\.aio in the test itself .* or use etcd_cluster"
+REAL_NETWORK = r"tried to reach the real address 127\.0\.0\.1:\d+\. .* use etcd_cluster"
 
 
 @pytest.fixture
@@ -220,10 +220,11 @@ def test_a_client_on_real_time_fails_the_run_even_if_the_program_catches_errors(
 
 
 @pytest.mark.slow
-def test_a_call_of_an_earlier_client_is_refused_without_harming_it(etcd):
+def test_a_call_of_an_earlier_client_is_refused_without_harming_it(etcd, monkeypatch):
     async def call():
         client.put("k", "v")
 
+    monkeypatch.setattr("trioetcd.testing.offline.MEMORY_SERVER_PORTS", set())  # it stands for a real cluster
     with etcd.connect() as client, client.lock("job", ttl=600) as lock:
         with pytest.raises(RuntimeError, match=REAL_NETWORK):
             AioVirtualEtcd(1).run(call)
@@ -274,7 +275,7 @@ def test_the_seed_decides_the_random_module_and_a_run_leaves_nothing_behind():
     first, again, other = (AioVirtualEtcd(1, seed=seed).run(main) for seed in (1, 1, 2))
     assert first == again != other
     assert random.getstate() == state
-    assert (aio_runner.STARTERS, real_network.CHECKS, trio.lowlevel.in_trio_run()) == ({}, [], False)
+    assert (simulation.ACTIVE, "connect" in vars(socket.socket), trio.lowlevel.in_trio_run()) == ([], False, False)
 
 
 def test_the_time_limit_ends_a_program_that_holds_a_lock():

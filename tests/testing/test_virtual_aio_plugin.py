@@ -2,35 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from tests.harness.releases import RELEASES
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import Unavailable
+from tests.testing.projects import OURS, reports, run_pytest
 
 pytestmark = pytest.mark.process
-
-OURS = "-ptrioetcd.testing.fixtures"
-
-
-def run_pytest(folder: Path, *arguments: str, **variables: str) -> str:
-    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "COLUMNS": "200"} | variables
-    command = [sys.executable, "-m", "pytest", "--tb=short", *arguments]
-    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
-    return done.stdout + done.stderr
-
-
-def reports(output: str) -> dict[str, str]:
-    """Return the report of each test that failed, by its name."""
-    _, *parts = re.split(r"^_+ (?:ERROR at \w+ of )?(test_\S+) _+$", output, flags=re.MULTILINE)
-    return dict(zip(parts[::2], parts[1::2], strict=True))
-
 
 BESIDE = """
 import asyncio
@@ -210,24 +192,6 @@ async def real(etcd):
 async def test_real_fixture(real, virtual_etcd_aio):
     await real.get("k")
 
-@pytest_asyncio.fixture
-async def emptied(etcd, virtual_etcd_aio):
-    async with aio.connect(etcd.endpoints) as client:
-        await client.delete("k")
-
-@pytest.mark.asyncio
-async def test_setup(emptied):
-    pass
-
-@pytest.fixture
-def cleanup(etcd, virtual_etcd_aio):
-    yield
-    with etcd.connect() as client:
-        client.delete("k")
-
-async def test_teardown(cleanup):
-    pass
-
 @pytest.fixture
 def chosen(request):
     return request.getfixturevalue("virtual_etcd_aio")
@@ -259,9 +223,7 @@ EXPLANATIONS = {
     "test_both": r"use virtual_etcd or virtual_etcd_aio",
     "test_sync": r"virtual_etcd_aio must be an argument of an `async def` test",
     "test_simulated_fixture": r"runs only during its test; .* return an async context manager",
-    "test_real_fixture": r"opened on another event loop, would reach the real network",
-    "test_setup": r"a fixture called a client, which would reach the real network",
-    "test_teardown": r"a fixture called a client, which would reach the real network",
+    "test_real_fixture": r"opened on another event loop; open it in the test itself",
     "test_dynamic": r"virtual_etcd_aio must be an argument of an `async def` test",
 }
 
@@ -270,7 +232,7 @@ EXPLANATIONS = {
 def test_each_failure_is_explained_and_leaves_later_tests_working(tmp_path):
     (tmp_path / "test_app.py").write_text(FAILING)
     output = run_pytest(tmp_path, OURS, "-ppytest_asyncio.plugin", "-ppytest_timeout", "--etcd-seed=5")
-    assert " 2 passed, 1 skipped" in output, output
+    assert " 1 passed, 1 skipped" in output, output
     assert reports(output).keys() == EXPLANATIONS.keys()
     for name, report in reports(output).items():
         assert re.search(EXPLANATIONS[name], report, re.DOTALL), report

@@ -32,6 +32,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, NoReturn, Self
 
+from trioetcd.client.log import THREAD
 from trioetcd.testing.guest import Guest
 
 _FREE_PASSES: Final = 1000
@@ -173,6 +174,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         if not self._is_in_executor:
             problem = f"the thread {threading.current_thread().name!r} called the event loop"
             hint = "virtual time only waits for asyncio.to_thread and run_in_executor; use those, or etcd_cluster"
+            if THREAD.runs_client:
+                hint = "that client was opened on another event loop; open it in the test itself, or use etcd_cluster"
             self.fail(RuntimeError(f"{problem}, but {hint}"))
         handle = super().call_soon_threadsafe(callback, *args, context=context)
         self._waiter.is_woken = True

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -18,7 +18,7 @@ import trio
 
 from trioetcd.client import Endpoint, aio
 from trioetcd.client.misuse import needs_with, unguarded
-from trioetcd.testing.aio_clients import GuestRunner, simulated_clients
+from trioetcd.testing.aio_clients import GuestRunner, SimulatedClients
 from trioetcd.testing.aio_loop import VirtualLoop
 from trioetcd.testing.aio_program import Program
 from trioetcd.testing.member import MemoryMember
@@ -58,10 +58,14 @@ class AioVirtualEtcd:
     """A cluster for asyncio programs, with the arguments and faults of `VirtualEtcd`: `AioVirtualEtcd().run(main)`.
 
     During `run`, every `aio.connect` reaches this cluster. Addresses other than `endpoints` are assigned to the members
-    in turn, when they are first dialed.
+    in turn, when they are first dialed. Real connections are refused, except to a `MemoryServer` or to `allow_hosts`,
+    each of which is a HOST or a HOST:PORT.
     """
 
-    def __init__(self, size: int = 3, *, seed: int = 0, latency: float = 0.005, **options: Any) -> None:
+    def __init__(
+        self, size: int = 3, *, seed: int = 0, latency: float = 0.005, allow_hosts: Sequence[str] = (), **options: Any
+    ) -> None:
+        self._allow_hosts = allow_hosts
         self._seed = seed
         self._etcd = etcd = VirtualEtcd(size, seed=seed, latency=latency, **options)
         self.cluster, self.credentials, self.random = etcd.cluster, etcd.credentials, etcd.random
@@ -118,7 +122,7 @@ class AioVirtualEtcd:
         Raises:
             TimeoutError: `main` ran for `seconds` that `advance` did not skip, or a task ignored its cancellation.
             RuntimeError: The program needs something that cannot be simulated, such as a socket, a subprocess, a thread
-                that calls the loop, or a blocking client. Catching the original error does not prevent this.
+                that calls the loop, or a real server. Catching the original error does not prevent this.
         """
         if self.cluster.members:
             raise RuntimeError("this cluster has already run; create another AioVirtualEtcd")
@@ -129,7 +133,9 @@ class AioVirtualEtcd:
             stack.callback(random.setstate, random.getstate())
             random.seed(self._seed)
             loop = stack.enter_context(VirtualLoop(self._seed).running())
-            stack.enter_context(simulated_clients(loop, partial(self._client_defaults, loop)))
+            stack.enter_context(
+                SimulatedClients(loop, partial(self._client_defaults, loop), self._allow_hosts).enforced()
+            )
             stack.callback(setattr, self, "_runner", None)
             is_ready, overrun = trio.Event(), loop.create_future()
             loop.guest.start_soon(self._run_cluster, loop, is_ready, overrun, math.inf if seconds is None else seconds)
