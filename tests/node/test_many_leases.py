@@ -54,8 +54,9 @@ async def renewing(client, leases, token=None):
 async def renew(client, leases):
     async with renewing(client, leases) as stream:
         responses = [await stream.receive() for _ in leases]
-    assert [response.ID for response in responses] == list(leases)
-    return [response.TTL for response in responses]
+    assert sorted(response.ID for response in responses) == sorted(leases)
+    ttls = {response.ID: response.TTL for response in responses}
+    return [ttls[lease] for lease in leases]
 
 
 async def read_and_write(client, key):

@@ -12,6 +12,7 @@ from trioetcd.api import messages as m
 from trioetcd.api import proto_codec
 from trioetcd.config import MemberConfig
 from trioetcd.net.http11 import ClientConnection
+from trioetcd.node.leases.primary import BLOCKED
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.peer.calls.leases import LOOKUPS_MAX, LOOKUPS_PATH, LeaseForwarder, Lookups
 
@@ -35,9 +36,9 @@ async def post(cluster, path, body, fields=(), method="POST"):
 
 async def test_a_keep_alive_reaches_the_leader(pair, autojump_clock):
     forwarder, _ = pair
-    assert await forwarder.keep_alive(2, [7]) == {7: 60}
-    assert await forwarder.keep_alive(2, [-7]) == {-7: 9_000_000_000}
-    assert await forwarder.keep_alive(2, [8]) == {8: 0}
+    assert await forwarder.keep_alive(2, [7]) == [60]
+    assert await forwarder.keep_alive(2, [-7, 7]) == [BLOCKED, 60]
+    assert await forwarder.keep_alive(2, [8]) == [0]
 
 
 @pytest.mark.slow
@@ -46,12 +47,12 @@ async def test_concurrent_keep_alives_are_batched(pair, autojump_clock):
     told = []
 
     async def ask(lease_id):
-        told.extend((await forwarder.keep_alive(2, [lease_id])).items())
+        told.append((lease_id, *await forwarder.keep_alive(2, [lease_id])))
 
     async with trio.open_nursery() as nursery:
         for lease_id in (7, -7, 8) * 1000:
             nursery.start_soon(ask, lease_id)
-    assert sorted(told) == sorted([(7, 60), (-7, 9_000_000_000), (8, 0)] * 1000)
+    assert sorted(told) == sorted([(7, 60), (-7, BLOCKED), (8, 0)] * 1000)
     assert max(two.handler.asked_together) == 3
     assert len(two.handler.asked_together) <= 2
 
@@ -59,7 +60,7 @@ async def test_concurrent_keep_alives_are_batched(pair, autojump_clock):
 async def test_a_large_keep_alive_batch_is_split_to_fit_the_request_size_limit(pair, autojump_clock):
     forwarder, two = pair
     longest = range(-(2**63), -(2**63) + 7000)
-    assert await forwarder.keep_alive(2, [*longest, -7, 7]) == dict.fromkeys(longest, 0) | two.handler.leases
+    assert await forwarder.keep_alive(2, [*longest, -7, 7]) == [0] * 7000 + [BLOCKED, 60]
     assert len(two.handler.asked_together) == 3
 
 
@@ -68,7 +69,7 @@ async def test_a_cancelled_keep_alive_does_not_block_later_keep_alives(pair, aut
     with trio.move_on_after(0) as scope:
         await forwarder.keep_alive(2, [7])
     assert scope.cancelled_caught
-    assert await forwarder.keep_alive(2, [7]) == {7: 60}
+    assert await forwarder.keep_alive(2, [7]) == [60]
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[1.5]", b"[true]", b"7"])
@@ -219,12 +220,12 @@ async def test_forwarded_keep_alives_reuse_one_connection_until_the_idle_timeout
     monkeypatch.setattr(ClientConnection, "request", record)
     for idle_seconds, expected in ((0, 1), (1, 1), (40, 2), (0, 2)):
         await trio.sleep(idle_seconds)
-        assert await forwarder.keep_alive(2, [7]) == {7: 60}
+        assert await forwarder.keep_alive(2, [7]) == [60]
         assert len(connections) == expected
     cluster.network.drop_connections("m1", "m2")
     with pytest.raises(ForwardFailed):
         await forwarder.keep_alive(2, [7])
-    assert await forwarder.keep_alive(2, [7]) == {7: 60}
+    assert await forwarder.keep_alive(2, [7]) == [60]
 
 
 async def test_a_keep_alive_fails_cleanly_once_the_forwarder_has_stopped(cluster, autojump_clock):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import sys
 from contextlib import asynccontextmanager
+from copy import copy
 from random import Random
 
 import pytest
@@ -19,6 +20,7 @@ from trioetcd.api.errors import ApiError, Code
 from trioetcd.client.blocks import background
 from trioetcd.client.errors import error_of
 from trioetcd.node.calls import ANYONE
+from trioetcd.node.methods import Batched, Blocked
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.tools.proxy.keep_alives import KeepAlives
 from trioetcd.tools.proxy.watches import Watches
@@ -161,10 +163,13 @@ async def test_each_renewal_gets_the_response_for_its_own_lease(
     autojump_clock, upstream, nursery, responses_per_stream
 ):
     async def renew(*leases):
-        responses = await keep_alives.serve([m.LeaseKeepAliveRequest(ID=one) for one in leases], ANYONE)
+        results = await keep_alives.serve([m.LeaseKeepAliveRequest(ID=one) for one in leases], ANYONE)
+        retry = Batched.of(keep_alives.serve)
+        responses = [await retry(one.request, ANYONE) if isinstance(one, Blocked) else one for one in results]
         assert [(one.ID, one.TTL) for one in responses] == [(one, one) for one in leases]
 
     upstream.responses_max = responses_per_stream
+    upstream.open_stream = lambda *arguments: UnorderedUpstream.open_stream(copy(upstream), *arguments)  # they overlap
     keep_alives = KeepAlives(upstream=upstream, nursery=nursery)
     async with trio.open_nursery() as clients:
         clients.start_soon(renew, *range(10))
@@ -189,7 +194,7 @@ async def renew_leases(client, numbers):
     async with client.stream(m.LeaseKeepAliveRequest(ID=leases[0])) as stream:
         for lease in leases[1:]:
             stream.send(m.LeaseKeepAliveRequest(ID=lease))
-        assert [(await stream.receive()).ID for _ in leases] == leases
+        assert sorted([(await stream.receive()).ID for _ in leases]) == sorted(leases)
 
 
 @pytest.mark.slow

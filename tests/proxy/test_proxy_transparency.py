@@ -20,6 +20,7 @@ from trioetcd.client.blocks import background
 from trioetcd.client.client import open_channel
 from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.node.calls import CallContext
+from trioetcd.node.methods import Batched
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.tools.proxy.broadcasts import Broadcaster
 from trioetcd.tools.proxy.keep_alives import KeepAlives
@@ -404,7 +405,7 @@ async def test_keep_alives_are_not_repeated_to_a_member_that_responds(autojump_c
             if delay == "busy proxy":
                 await trio.sleep(0.005)
                 autojump_clock.jump(2)
-            assert [(await stream.receive()).ID for _ in leases] == [*leases]
+            assert sorted([(await stream.receive()).ID for _ in leases]) == [*leases]
         assert trio.current_time() - sent_at >= 2
         await trio.sleep(5)
         assert (member.parts.lessor.status().renewed, cluster.network.dials) == (len(leases), dials)
@@ -473,8 +474,9 @@ async def test_a_keep_alive_times_out_at_a_member_that_responds_only_to_pings(
         dial = fake_cluster.FakeCluster(hold, nursery).open_stream
         async with open_channel("one:2379", open_stream=dial, random=Random(1), transport="grpc") as channel:
             upstream = Upstream(channel, open_http=dial, namespace=b"", random=Random(1))
+            renew = Batched.of(KeepAlives(upstream=upstream, nursery=nursery).serve)
             with trio.fail_after(31), pytest.raises(ApiError, match="request timed out"):
-                await KeepAlives(upstream=upstream, nursery=nursery).serve([m.LeaseKeepAliveRequest(1)], CallContext())
+                await renew(m.LeaseKeepAliveRequest(1), CallContext())
             await trio.sleep(15)
             assert not held
 

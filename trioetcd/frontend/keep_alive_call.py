@@ -1,0 +1,158 @@
+"""One LeaseKeepAlive stream. Responses are in order for each lease, and a lease that has to wait delays no other.
+
+Go's client renews all its leases on one stream, and matches the responses by ID. All queued requests are served
+together, because a checkpoint per message would limit the stream to one message per event loop iteration.
+
+A lease whose renewal is `Blocked` is *held*. The renewal is retried after a pause, and until it succeeds the lease's
+further requests are only counted. Waiting would take a task per renewal, and at a follower a connection to the leader.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from dataclasses import dataclass
+from typing import Final, cast
+
+import trio
+
+from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.api.messages import LeaseKeepAliveRequest
+from trioetcd.node.calls import CallContext
+from trioetcd.node.methods import Batched, Blocked, InlineSender, retry_pause_seconds
+from trioetcd.scheduling.waiters import Signal
+
+_REQUESTS_AHEAD_MAX: Final = 16_384
+"""Reading pauses when a stream has this many queued requests, or this many held leases."""
+_REPEATS_MAX: Final = 16_384
+"""Beyond this many repeats, those of one held lease share a response. Go's client repeats twice per second, so pausing
+would soon stop the renewals of its other leases."""
+_RETRY_SECONDS_PER_LEASE: Final = 30e-6  # several times the CPU time of a retry
+
+BATCHED_PER_ITERATION: Final = 256
+"""Keep-alive messages received or sent per stream and event loop iteration. They take a few milliseconds."""
+
+_TIMEOUT: Final = ApiError.of(ErrorKind.TIMEOUT)
+
+
+@dataclass(slots=True)
+class _Held:
+    request: LeaseKeepAliveRequest
+    since: float
+    repeats: int = 0  # later requests, which need a renewal that starts after their arrival
+
+
+class KeepAliveCall:
+    """A `StreamingCall`. Only the task that takes the responses serves requests, so no two batches overlap."""
+
+    def __init__(self, method: Batched, context: CallContext) -> None:
+        self._method = method
+        self._context = context
+        self._requests: list[LeaseKeepAliveRequest] = []
+        self._responses: deque[object] = deque()
+        self._held: dict[int, _Held] = {}  # each one's request is in `_retries` or in `_requests`
+        self._repeats = 0  # of all held leases
+        self._retries: list[LeaseKeepAliveRequest] = []
+        self._retry_at = math.inf
+        self._held_at = 0.0  # of the latest lease
+        self._answered_at = 0.0  # kept only while leases are held, starting when the first one was
+        self._is_finished = False
+        self._queued = Signal()
+        self._served = Signal()
+
+    async def handle(self, request: object) -> None:
+        while len(self._requests) >= _REQUESTS_AHEAD_MAX or len(self._held) >= _REQUESTS_AHEAD_MAX:
+            await self._served.wait()
+        self._requests.append(cast("LeaseKeepAliveRequest", request))
+        self._queued.set()
+
+    def finish_requests(self) -> None:
+        self._is_finished = True
+        self._queued.set()
+
+    async def next_response(self, sender: InlineSender, /) -> object | None:
+        while (response := await self._take()) is not None and sender.send_nowait(response):
+            continue
+        return response
+
+    async def _take(self) -> object | None:
+        # With nothing queued, the wait below is the checkpoint.
+        if (self._responses or self._requests) and not len(self._responses) % BATCHED_PER_ITERATION:
+            await trio.lowlevel.checkpoint()
+        while not self._responses:
+            if self._held:
+                await self._serve_beside_held()
+            elif self._requests:
+                await self._serve()
+            elif self._is_finished:
+                return None
+            else:
+                await self._queued.wait()
+        return self._responses.popleft()
+
+    async def _serve(self) -> None:
+        results = await self._method.serve(self._requests.copy(), self._context)
+        served = self._requests[: len(results)]
+        del self._requests[: len(results)]
+        if self._held or Blocked in map(type, results):
+            now = trio.current_time()
+            for request, result in zip(served, results, strict=True):
+                if not self._counts_as_repeat(request):
+                    self._settle(request.ID, result, now)
+            if self._retries:
+                seconds = max(retry_pause_seconds(now - self._held_at), len(self._held) * _RETRY_SECONDS_PER_LEASE)
+                self._retry_at = min(self._retry_at, now + seconds)
+        else:
+            self._responses += results
+        self._served.set()
+
+    async def _serve_beside_held(self) -> None:
+        """Serve the queued requests and the retries that are due, or wait for either."""
+        if trio.current_time() >= self._retry_at:
+            self._requests += self._retries
+            self._retries, self._retry_at = [], math.inf
+        self._requests = [request for request in self._requests if not self._counts_as_repeat(request)]
+        self._served.set()
+        if not self._requests:
+            with trio.move_on_at(self._retry_at):
+                await self._queued.wait()
+            return
+        try:
+            await self._serve()
+        except ApiError as error:
+            # An error ends the stream. A lease that waited in vain must not end it for those that are being renewed.
+            held = self._held.get(self._requests[0].ID)
+            if error != _TIMEOUT or held is None or self._answered_at <= held.since:
+                raise
+            held.request = self._requests[0] = LeaseKeepAliveRequest(held.request.ID)
+            held.since = trio.current_time()
+        if trio.current_time() >= self._answered_at + self._method.timeout_seconds:
+            raise ApiError.of(ErrorKind.TIMEOUT)
+
+    def _counts_as_repeat(self, request: LeaseKeepAliveRequest) -> bool:
+        held = self._held.get(request.ID)
+        if held is None or held.request is request:
+            return False
+        if not held.repeats or self._repeats < _REPEATS_MAX:
+            held.repeats += 1
+            self._repeats += 1
+        return True
+
+    def _settle(self, lease_id: int, result: object, now: float) -> None:
+        if isinstance(result, Blocked):
+            self._hold(result.request, now)
+            return
+        self._responses.append(result)
+        self._answered_at = now
+        if (held := self._held.pop(lease_id, None)) is not None:
+            self._requests += [LeaseKeepAliveRequest(lease_id) for _ in range(held.repeats)]
+            self._repeats -= held.repeats
+
+    def _hold(self, request: LeaseKeepAliveRequest, now: float) -> None:
+        if not self._held:
+            self._answered_at = now
+        if (held := self._held.get(request.ID)) is None:
+            self._held[request.ID], self._held_at = _Held(request, now), now
+        else:
+            held.request = request
+        self._retries.append(request)
