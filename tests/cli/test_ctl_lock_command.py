@@ -70,13 +70,15 @@ def holders(server: MemoryServer) -> list[int]:
 
 
 @contextmanager
-def locked(server: MemoryServer, script: str, *, setup: str = "", **options: object) -> Iterator[subprocess.Popen[str]]:
+def locked(
+    server: MemoryServer, script: str, *, setup: str = "", ttl: int = 10, **options: object
+) -> Iterator[subprocess.Popen[str]]:
     """Run a script under a lock until its step has started."""
     line = [sys.executable, "-c", PROGRAM.format(setup), f"--endpoints={server.endpoints[0]}", "lock", Path.cwd().name]
     with (
         Path("errors").open("w") as errors,
         subprocess.Popen(
-            [*line, "sh", "-c", script], start_new_session=True, **{"stderr": errors} | options
+            [*line, f"--ttl={ttl}", "sh", "-c", script], start_new_session=True, **{"stderr": errors} | options
         ) as process,
     ):
         try:
@@ -150,6 +152,51 @@ def test_no_step_outlives_a_lost_lease(server: MemoryServer, *, is_stopping: boo
     assert Path("errors").read_text().endswith("Error: session expired\n")
 
 
+@pytest.mark.parametrize(
+    ("script", "setup"),
+    [
+        pytest.param("sh step; touch next", "", id="step"),
+        pytest.param("(setsid sh step &); sleep 100", "", id="orphan"),
+        pytest.param("exec env -i PATH=$PATH sh -c 'sh step; touch next'", "", id="env"),
+        pytest.param("sh step; touch next", WITHOUT_PROC, id="ps"),
+    ],
+)
+@pytest.mark.slow(unless={"script": "sh step; touch next", "setup": ""})
+def test_no_step_outlives_a_killed_lock(server: MemoryServer, script: str, setup: str) -> None:
+    """The step gets SIGTERM, and then SIGKILL because its cleanup never ends."""
+    with locked(server, script, setup=setup) as process:
+        process.kill()
+        until(lambda: not is_running(step()), "the end of the step")
+    assert not Path("next").exists()
+
+
+@pytest.mark.slow
+def test_a_killed_lock_lets_its_step_clean_up(server: MemoryServer) -> None:
+    with locked(server, "sh step; true", setup="locked_command._GRACE_SECONDS = 60", ttl=600) as process:
+        process.kill()
+        until(Path("cleaning").exists, "the cleanup")
+        Path("finish").write_text("\n")
+        until(lambda: not is_running(step()), "the end of the step")
+    assert Path("cleaned").exists()
+
+
+@pytest.mark.slow
+def test_the_ttl_limits_the_cleanup_after_a_kill(server: MemoryServer) -> None:
+    with locked(server, "sh step; true", setup="locked_command._GRACE_SECONDS = 3600", ttl=9) as process:
+        process.kill()
+        until(lambda: not is_running(step()), "the end of the step")
+
+
+@pytest.mark.slow
+def test_a_kill_during_the_cleanup_also_ends_an_orphan_that_has_no_environment(server: MemoryServer) -> None:
+    """`timeout --kill-after` sends these two signals."""
+    with locked(server, "env -i PATH=$PATH sh step; true") as process:
+        process.terminate()
+        wait_for_notice()
+        process.kill()
+        until(lambda: not is_running(step()), "the end of the step")
+
+
 @pytest.mark.slow
 def test_the_lock_outlasts_the_step_of_a_script_that_was_killed(server: MemoryServer) -> None:
     with locked(server, "echo $$ > shell; sh step; true") as process:
@@ -217,25 +264,31 @@ def test_a_cleanup_continues_if_the_notice_cannot_be_written(server: MemoryServe
 
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
-    ("program", "words", "arguments", "warns"),
+    ("program", "words", "arguments"),
     [
-        ("etcdctl", "l sh record a --ttl=30 --endpoints={}", "a", False),
-        ("etcdctl", "l --endpoints={} -- sh record --ttl=30", "--ttl=30", False),
-        ("trioetcd", "--endpoints={} l sh record --password=secret", "--password=secret", True),
-        ("trioetcd", "--endpoints={} l -- sh record --password=secret", "--password=secret", False),
-        ("trioetcd", "--endpoints={} l sh record -w --other --help", "-w --other --help", False),
+        ("etcdctl", "l sh record a --ttl=30 --endpoints={}", "a"),
+        ("etcdctl", "l --endpoints={} -- sh record --ttl=30", "--ttl=30"),
+        ("trioetcd", "--endpoints={} l -- sh record --password=secret", "--password=secret"),
+        ("trioetcd", "--endpoints={} l sh record -w --other --help", "-w --other --help"),
     ],
 )
-def test_a_flag_after_the_command(
-    server: MemoryServer, program: str, words: str, arguments: str, *, warns: bool
-) -> None:
+def test_a_flag_after_the_command(server: MemoryServer, program: str, words: str, arguments: str) -> None:
     Path("record").write_text('echo "$@" > arguments')
     line = ["lock", *words.format(server.endpoints[0]).split()]
     with MemoryServer() as other, other.connect() as client:
         done = CliRunner().invoke(main, line, prog_name=program, env={"ETCDCTL_ENDPOINTS": other.endpoints[0]})
         assert (done.exit_code, client.get("k").header.revision) == (0, 1), done.output
     assert Path("arguments").read_text() == f"{arguments}\n"
-    assert ("--password is passed to sh" in done.stderr, "secret" in done.stderr) == (warns, False)
+    assert done.stderr == ""
+
+
+@pytest.mark.parametrize("flag", ["--endpoints=secret:2379", "--password secret", "--ttl=30"])
+def test_a_flag_of_lock_after_the_command_is_refused(server: MemoryServer, flag: str) -> None:
+    Path("record").write_text("touch ran")
+    line = ["lock", "l", "sh", "record", *flag.split()]
+    done = CliRunner().invoke(main, line, env={"ETCDCTL_ENDPOINTS": server.endpoints[0]})
+    assert (done.exit_code, Path("ran").exists(), "secret" in done.stderr) == (128, False, False)
+    assert "move it before sh, or put -- before sh" in done.stderr
 
 
 @pytest.mark.slow

@@ -45,7 +45,7 @@ SCRIPT: tuple[tuple[str, ...], ...] = (
     ("get", "a", "--rev", "99"),
     ("get", "--prefix", "--from-key", "a"),
     ("get", "a", "b", "--prefix"),
-    ("get", "none", "z", "ignored", "--hex=true"),
+    ("get", "none", "z", "--hex=true"),
     ("get", "a", "--count-only"),
     ("get", "a", "--print-value-only"),
     ("--hex", "get", "b"),

@@ -89,7 +89,8 @@ def test_a_range_is_deleted_without_delay_with_the_suggested_flag(monkeypatch: p
         delays.append(seconds)
 
     monkeypatch.setattr(keys, "trio", SimpleNamespace(sleep=sleep))
-    (flag,) = re.findall("You can provide `(.*)` flag", run("del range/a range/c").output)
+    warned = CliRunner().invoke(main, ["del", "range/a", "range/c"], prog_name="etcdctl")
+    (flag,) = re.findall("You can provide `(.*)` flag", warned.output)
     succeeds("put range/b v")
     assert (succeeds(f"del range/a range/c {flag}"), len(delays)) == ("1\n", 1)
 

@@ -92,7 +92,7 @@ def test_the_warning_delay_before_a_range_delete_does_not_count_towards_the_comm
         await trio.lowlevel.checkpoint()
 
     monkeypatch.setattr(keys, "trio", SimpleNamespace(sleep=sleep))
-    found = run("del", "a", "c", "--command-timeout=1s", f"--endpoints={server.endpoints[0]}")
+    found = run("del", "a", "c", "--command-timeout=1s", f"--endpoints={server.endpoints[0]}", prog_name="etcdctl")
     assert (found.exit_code, found.stdout) == (0, "0\n"), found.output
     assert clock.current_time() >= 2
 

@@ -54,7 +54,10 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
     """Hold the lock NAME until interrupted, or while COMMAND runs.
 
     COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through. A signal
-    is passed on to all its processes, and the lock is kept until they have exited. Put flags before COMMAND.
+    is passed on to all its processes, and the lock is kept until they have exited. If `lock` is killed, they get
+    SIGTERM, and SIGKILL after 5 seconds or a third of --ttl, whichever is shorter.
+
+    Put flags before COMMAND. If COMMAND has a flag that `lock` has too, such as --user, put -- before COMMAND.
 
     If the lock is still held after --wait, COMMAND does not run, and the exit code is 75.
 
@@ -76,9 +79,7 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
         nonlocal exit_code
         async with named as held:
             if command:
-                key = os.fsdecode(held.key)
-                environment = os.environ | {"ETCD_LOCK_KEY": key, "ETCD_LOCK_REV": str(held.revision)}
-                exit_code = await run_locked(command, environment)
+                exit_code = await run_locked(command, held)
             else:
                 exit_code = 0
                 call.display.show(await call.client.get(held.key))

@@ -3,6 +3,8 @@
 A process group of their own would be simpler, but only the terminal's foreground group may read it, and a process can
 leave its group. So the table of processes is searched by parent. On Linux, this process also adopts the orphans among
 its descendants (PR_SET_CHILD_SUBREAPER in prctl(2)). Elsewhere, an orphan is missed unless a search saw it earlier.
+
+Once this process has died, its orphans belong to `init`. Linux still shows the environment that they inherited.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import os
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -41,8 +43,17 @@ class Process(NamedTuple):
 class Descendants:
     """A child process and its descendants."""
 
-    def __init__(self, child: trio.Process, unrelated: set[int] | None) -> None:
-        """`unrelated` are this process's earlier children, or None if it adopts no orphans."""
+    def __init__(
+        self,
+        child: trio.Process,
+        unrelated: set[int] | None,
+        report: Callable[[Sequence[Process]], None] = lambda _: None,
+    ) -> None:
+        """`unrelated` are this process's earlier children, or None if it adopts no orphans.
+
+        `report` receives the result of each search.
+        """
+        self._report = report
         self.child = child
         self._unrelated = unrelated
         self._known: set[tuple[int, int]] = set()
@@ -51,17 +62,11 @@ class Descendants:
         """Return the processes that have not exited, with parents before their children."""
         is_child_running = self.child.poll() is None
         table = await trio.to_thread.run_sync(_read_table)
-        children = defaultdict(list)
-        for one in table:
-            children[one.parent].append(one)
         adopted = set()
         if self._unrelated is not None:
-            adopted = {one.pid for one in children[os.getpid()]} - self._unrelated - {self.child.pid}
+            adopted = {one.pid for one in table if one.parent == os.getpid()} - self._unrelated - {self.child.pid}
         known = {one.pid for one in table if (one.pid, one.started) in self._known}
-        roots = known | adopted | ({self.child.pid} if is_child_running else set())
-        found = [one for one in table if one.pid in roots and one.parent not in roots]
-        for one in found:  # the list grows
-            found += children.pop(one.pid, [])
+        found = _with_descendants(known | adopted | ({self.child.pid} if is_child_running else set()), table)
         self._known = {(one.pid, one.started) for one in found}
         for one in found:
             if one.is_zombie and one.pid in adopted:
@@ -69,6 +74,7 @@ class Descendants:
                     os.waitpid(one.pid, os.WNOHANG)  # noqa: ASYNC222 # it does not wait
         if is_child_running and all(one.pid != self.child.pid for one in found):  # the table is unavailable
             found.insert(0, Process(self.child.pid))
+        self._report(found)
         # An adopted zombie may have started another process after the table was listed, so it counts once.
         return [one for one in found if not one.is_zombie or one.pid in adopted]
 
@@ -79,6 +85,42 @@ class Descendants:
             with suppress(ChildProcessError):  # no child is left
                 if os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):  # noqa: ASYNC222 # it does not wait
                     await self.running()
+
+
+class Survivors:
+    """The descendants of a process that has died."""
+
+    def __init__(self, known: Mapping[int, int], variable: bytes) -> None:
+        """`known` maps IDs to start times, or to 0 if unknown. Only they inherited the `NAME=VALUE` in `variable`."""
+        self._known = known
+        self._variable = variable
+
+    async def running(self) -> list[Process]:
+        """Return the processes that have not exited, with parents before their children."""
+        return await trio.to_thread.run_sync(self._search)
+
+    def _search(self) -> list[Process]:
+        table = _read_table()
+        roots = {one.pid for one in table if self._known.get(one.pid) in (0, one.started) or self._has_variable(one)}
+        found = _with_descendants(roots, table)
+        self._known = {one.pid: one.started for one in found}
+        return [one for one in found if not one.is_zombie]
+
+    def _has_variable(self, process: Process) -> bool:
+        try:
+            return _has_proc() and self._variable in (_PROC / str(process.pid) / "environ").read_bytes().split(b"\0")
+        except OSError:  # it has exited, or belongs to another user
+            return False
+
+
+def _with_descendants(roots: set[int], table: Sequence[Process]) -> list[Process]:
+    children = defaultdict(list)
+    for one in table:
+        children[one.parent].append(one)
+    found = [one for one in table if one.pid in roots and one.parent not in roots]
+    for one in found:  # the list grows
+        found += children.pop(one.pid, [])
+    return list(dict.fromkeys(found))  # a root can also be the grandchild of another
 
 
 @asynccontextmanager
