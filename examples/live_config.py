@@ -24,7 +24,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True):  # or a misspelled fie
 async def follow_config(client: Client, loaded: asyncio.Event) -> None:
     while True:
         try:
-            async with client.mirror("config", value_type=Config, keep_last_valid=True) as mirror:
+            async with client.mirror("config", value_type=Config) as mirror:
                 if invalid := mirror.errors.get("config"):
                     raise invalid  # a new mirror has no valid value to keep
                 app.state.mirror = mirror

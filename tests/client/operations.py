@@ -329,6 +329,11 @@ async def compact(client: Any) -> None:
         await client.compact(1)
 
 
+async def keep_alive(client: Any) -> None:
+    with suppress(LeaseNotFound):
+        await client.lease_keep_alive(1)
+
+
 async def revoke(client: Any) -> None:
     with suppress(LeaseNotFound):
         await client.lease_revoke(1)
@@ -355,7 +360,7 @@ CALLS = {
     "Client.get": lambda client: client.get("k"),
     "Client.get_value": lambda client: client.get_value("k"),
     "Client.lease_grant": lambda client: client.lease_grant(TTL),
-    "Client.lease_keep_alive": lambda client: client.lease_keep_alive(1),
+    "Client.lease_keep_alive": keep_alive,
     "Client.lease_revoke": revoke,
     "Client.lease_time_to_live": lambda client: client.lease_time_to_live(1),
     "Client.leases": lambda client: client.leases(),

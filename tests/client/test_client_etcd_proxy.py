@@ -16,7 +16,7 @@ import trio
 from tests.client.operations import OPERATIONS
 from tests.harness.proxies import proxy_for
 from tests.harness.servers import command_of, http_connection, lone_member, running
-from trioetcd.client import connect
+from trioetcd.client import LeaseNotFound, connect
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
@@ -74,9 +74,10 @@ async def test_a_member_counts_the_stream_of_each_renewal_as_successful(tmp_path
 
 
 @pytest.mark.parametrize("front", ["theirs", "ours"])
-async def test_the_renewal_of_a_missing_lease_returns_a_ttl_of_0(servers, front):
+async def test_the_renewal_of_a_missing_lease_raises(servers, front):
     async with client_of(servers[front]) as client:
-        assert (await client.lease_keep_alive(4711)).TTL == 0
+        with pytest.raises(LeaseNotFound):
+            await client.lease_keep_alive(4711)
 
 
 # A history is refused after 10 s, because etcd's proxy does not confirm that it is complete.

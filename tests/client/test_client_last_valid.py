@@ -1,4 +1,4 @@
-"""Mirrors with `keep_last_valid`."""
+"""Typed mirrors whose keys have values that do not decode."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pytest
 
 from tests.client.answers import MEMBER
 from tests.client.flavors import for_each_client
+from trioetcd.client import InvalidValue
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -23,8 +24,8 @@ async def test_a_typo_keeps_the_value_until_it_is_corrected_or_deleted(flavor, c
     with MemoryServer() as etcd:
         async with flavor.connect(etcd.endpoints) as client:
             await client.put("k", "0,")
-            async with client.mirror("k", value_type=int, keep_last_valid=True) as mirror:
-                assert ("k" in mirror, "k" in mirror.errors) == (False, True)
+            async with client.mirror("k", value_type=int) as mirror:
+                assert ("k" in mirror, "k" in mirror.errors) == (True, True)
                 assert await after(client.put("k", "1")) == (1, [])
                 assert await after(client.put("k", "2,")) == (1, [b"2,"])
                 assert await after(client.put("k", "3,")) == (1, [b"3,"])
@@ -32,10 +33,32 @@ async def test_a_typo_keeps_the_value_until_it_is_corrected_or_deleted(flavor, c
                 assert await after(client.put("k", "4")) == (4, [])
                 assert await after(client.put("k", "5,")) == (4, [b"5,"])
                 assert await after(client.delete("k")) == (None, [])
-                assert await after(client.put("k", "6,")) == (None, [b"6,"])
-            with pytest.raises(ValueError, match="needs a value_type"):
-                await client.mirror("k", keep_last_valid=True).__aenter__()
-    assert (caplog.text.count("keeps the last valid value"), caplog.text.count("omits a key")) == (3, 2)
+                with pytest.raises(InvalidValue, match="the value of b'k' is not a int"):
+                    await after(client.put("k", "6,"))
+    assert (caplog.text.count("keeps the last valid value"), caplog.text.count("has no valid value")) == (3, 2)
+
+
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_only_reading_the_value_of_a_key_that_was_never_valid_raises(flavor):
+    with MemoryServer() as etcd:
+        async with flavor.connect(etcd.endpoints) as client:
+            await client.put("bad", "1,")
+            await client.put("good", 2)
+            async with client.mirror("", prefix=True, value_type=int) as entered:
+                mirror = getattr(entered, "target", entered)
+                assert ([*mirror], [*mirror.keys()], mirror["good"]) == ([b"bad", b"good"], [b"bad", b"good"], 2)
+                assert mirror.pair("bad").value == b"1,"
+                for read in (lambda one: one["bad"], lambda one: one.get("bad", 0), dict, lambda one: [*one.values()]):
+                    for contents in (mirror, mirror.snapshot()):
+                        with pytest.raises(InvalidValue, match="keep_last_valid=False") as caught:
+                            read(contents)
+                        assert (caught.value.key, caught.value.value) == (b"bad", b"1,")
+            async with client.mirror("", prefix=True, value_type=int, keep_last_valid=False) as mirror:
+                assert dict(mirror.items()) == {b"good": 2}
+                await client.put("good", "2,")
+                await mirror.wait_synced()
+                assert (dict(mirror.items()), set(mirror.errors)) == ({}, {b"bad", b"good"})
 
 
 async def test_a_reload_keeps_the_values_of_keys_that_were_never_deleted(autojump_clock):
@@ -48,7 +71,7 @@ async def test_a_reload_keeps_the_values_of_keys_that_were_never_deleted(autojum
     async with VirtualEtcd(**MEMBER).running() as etcd, etcd.connect(open_stream=dial) as client:
         for key in ("before", "during", "deleted", "recreated"):
             await client.put(key, 1)
-        async with client.mirror("", prefix=True, value_type=int, keep_last_valid=True) as mirror:
+        async with client.mirror("", prefix=True, value_type=int) as mirror:
             for key in ("before", "deleted"):
                 await client.put(key, "2,")
             await mirror.wait_synced()
@@ -62,5 +85,7 @@ async def test_a_reload_keeps_the_values_of_keys_that_were_never_deleted(autojum
             await etcd.compact()
             is_cut = False
             await mirror.wait_synced()
-            assert dict(mirror) == {b"before": 1, b"during": 1}
+            assert (len(mirror), mirror["before"], mirror["during"]) == (3, 1, 1)
+            with pytest.raises(InvalidValue):
+                mirror["recreated"]
             assert set(mirror.errors) == {b"before", b"during", b"recreated"}

@@ -228,7 +228,8 @@ async def test_low_level_lease_calls_and_member_list_work(autojump_clock: MockCl
         assert (await client.lease_keep_alive(7)).TTL == 20
         assert [one.ID for one in (await client.leases()).leases] == [7]
         await client.lease_revoke(7)
-        assert (await client.lease_keep_alive(7)).TTL == 0
+        with pytest.raises(etcd.LeaseNotFound):
+            await client.lease_keep_alive(7)
         assert (await client.lease_time_to_live(7)).TTL == -1
         with pytest.raises(etcd.LeaseNotFound):
             await client.lease_revoke(7)

@@ -13,7 +13,7 @@ from enum import StrEnum
 from ipaddress import IPv4Address
 from numbers import Real
 from pathlib import Path
-from typing import Annotated, Any, Generic, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, ClassVar, Generic, NamedTuple, NewType, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -145,7 +145,7 @@ def test_a_transaction_reads_its_own_typed_write(etcd):
 async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mirror(flavor, etcd, caplog, bad):
     async with flavor.connect(etcd.endpoints) as client:
         await client.txn(success=[put_op("k/early", bad), put_op("k/late", Job("a")), put_op("k/good", Job("a"))])
-        async with client.mirror("k/", prefix=True, value_type=Job) as mirror:
+        async with client.mirror("k/", prefix=True, value_type=Job, keep_last_valid=False) as mirror:
             await client.put("k/late", bad)
             await mirror.wait_synced()
             assert dict(mirror.snapshot()) == {b"k/good": Job("a")}
@@ -405,24 +405,44 @@ def record_of(**fields):
     return make_dataclass("Record", [(name, kind, None) for name, kind in fields.items()])
 
 
-@pytest.mark.parametrize(
-    ("other", "stored", "warns"),
-    [(Job, b"YWJjZA==", False), (Path, b"YWJjZA==", False), (Checked, b"YWJjZA==", False), (Model, b"abcd", True)],
-)
-def test_each_type_keeps_its_encoding_of_bytes_and_a_mix_with_a_model_warns_once(caplog, other, stored, warns):
+@pytest.mark.parametrize("other", [Job, Path, Checked])
+def test_bytes_are_base64_beside_anything_but_a_model(other):
     kind = record_of(data=bytes, other=other | None)
-    for _ in range(2):
-        assert encode_value(kind(b"abcd")) == b'{"data":"%s","other":null}' % stored
-    assert ["pydantic.Base64Bytes" in record.message for record in caplog.records] == [True] * warns
+    assert encode_value(kind(b"abcd")) == b'{"data":"YWJjZA==","other":null}'
+
+
+@pytest.mark.slow(quick_cases=3)
+@pytest.mark.parametrize("data", [bytes, bytes | None, NewType("Blob", bytes)])
+@for_each_client
+async def test_a_type_that_mixes_plain_bytes_with_a_model_is_refused(flavor, etcd, data):
+    before, after = record_of(data=data), record_of(data=data, other=Model | None)
+    async with flavor.connect(etcd.endpoints) as client:
+        await client.put("k", before(b"abcd"))
+        for kind in (after, pydantic.create_model("Outer", inner=(before, ...)), tuple[data, Model]):
+            with pytest.raises(TypeError, match=r"pydantic\.Base64Bytes"):
+                await client.get_value("k", value_type=kind)
+        for value in (after(b"other"), [after(b"other")]):
+            with pytest.raises(TypeError, match=r"pydantic\.Base64Bytes"):
+                await client.put("k", value)
+        assert await client.get_value("k", value_type=before) == before(b"abcd")
+
+
+def test_bytes_that_are_never_stored_may_stand_beside_a_model():
+    kind = record_of(MAGIC=ClassVar[bytes], other=Model | None)
+    assert decode_value(m.KeyValue(value=encode_value(kind())), kind) == kind()
+
+
+def test_the_declaration_that_the_refusal_names_for_text_reads_it():
+    kind = record_of(data=str, other=Model | None)
+    assert decode_value(m.KeyValue(value=b'{"data":"abcd","other":null}'), kind) == kind("abcd")
 
 
 @pytest.mark.parametrize("other", [Job, Checked, Model])
-def test_the_declaration_that_the_warning_names_has_one_encoding(caplog, other):
+def test_the_declaration_that_the_refusal_names_has_one_encoding(other):
     stored = encode_value(record_of(data=bytes, other=Job | None)(b"abcd\xff\xfe\xfd"))
     kind = record_of(data=pydantic.Base64Bytes, other=other | None)
     assert decode_value(m.KeyValue(value=stored), kind) == kind(b"abcd\xff\xfe\xfd")
     assert encode_value(kind(b"abcd\xff\xfe\xfd")) == stored
-    assert not caplog.records
 
 
 def test_a_pydantic_dataclass_does_not_decode_bytes_twice():
@@ -437,10 +457,9 @@ def test_a_field_of_an_abstract_type_holds_plain_json(field_type, value):
     assert decode_value(m.KeyValue(value=encode_value(kind(value))), kind) == kind(value)
 
 
-def test_bytes_that_only_a_model_holds_cause_no_warning(caplog):
+def test_bytes_that_only_a_model_holds_are_text():
     kind = pydantic.create_model("Text", data=(list[bytes], ...))
     assert encode_value(record_of(text=kind)(kind(data=[b"abcd"]))) == b'{"text":{"data":["abcd"]}}'
-    assert not caplog.records
 
 
 @pytest.mark.slow(quick_cases=1)

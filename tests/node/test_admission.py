@@ -205,7 +205,7 @@ async def test_access_is_checked_even_if_a_service_omits_its_own_check(
         with pytest.raises(ApiError) as refused:
             await method(m.RangeRequest(key=b"secret"), CallContext(token=token))
         assert refused.value == ApiError.of(kind)
-    assert await method(m.RangeRequest(key=b"a"), CallContext(token=alice))
+    assert await method(m.RangeRequest(key=b"a"), CallContext(token=alice)) is not None
 
 
 async def test_health_probes_need_no_authentication(autojump_clock: MockClock, member: MemoryMember) -> None:
@@ -239,12 +239,12 @@ async def test_require_leader_calls_fail_without_a_leader(autojump_clock: MockCl
         (rpc,) = (rpc for rpc in RPCS if rpc.name == "Range")
         method = admission.protect(rpc, Unary(member.services.kv.range))
         steps = admission.protect_steps(rpc, TwoSteps(member.services.kv.begin_range, member.services.kv.finish_range))
-        assert await method(request, CallContext())
+        assert await method(request, CallContext()) is not None
         assert not steps.begin(request, CallContext(), Parked())
         with pytest.raises(ApiError, match="no leader"):
             await method(request, context)
         with pytest.raises(WouldBlock):
             steps.begin(request, context, Parked())
         leadership.update(lead=1, state=StateType.LEADER, term=1)
-        assert await method(request, context)
+        assert await method(request, context) is not None
         assert not steps.begin(request, context, Parked())

@@ -19,7 +19,7 @@ import trio
 from tests.harness.watch_recorder import revision_of, true_history
 from tests.node.faults import Faults, mend
 from trioetcd.api import messages as m
-from trioetcd.client import Client, EtcdError
+from trioetcd.client import Client, EtcdError, LeaseNotFound
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import simulate
@@ -64,6 +64,13 @@ class World:
             await self.random.choice(kinds)(victim)
 
 
+async def renew(lease_id: int, client: Client) -> m.LeaseKeepAliveResponse:
+    try:
+        return await client.lease_keep_alive(lease_id)
+    except LeaseNotFound:
+        return m.LeaseKeepAliveResponse(TTL=0)
+
+
 class Tenant:
     """Hold one lease after another: attach two keys, keep it alive for a while, and release it."""
 
@@ -96,7 +103,7 @@ class Tenant:
         end = trio.current_time() + seconds
         while trio.current_time() < end:
             asked_at = trio.current_time()
-            answer = await self._world.ask(lambda client: client.lease_keep_alive(lease_id))
+            answer = await self._world.ask(partial(renew, lease_id))
             if answer is not None and not answer.TTL:
                 if trio.current_time() < self.leases[lease_id]:
                     self._world.wrong.append(f"{lease_id} was denied while it had to live")

@@ -100,7 +100,8 @@ class Alarms:
             seconds = 2 * self._health.bound_seconds + 1
             await self._cluster.wait_for(lambda: model.has_alarm(NOSPACE), "NOSPACE", timeout_seconds=seconds)
             route = self._clients.voter_route()
-            assert await call(m.DeleteRangeRequest(key=b"absent"), route), "a deletion was refused during NOSPACE"
+            deletion = await call(m.DeleteRangeRequest(key=b"absent"), route)
+            assert deletion is not None, "a deletion was refused during NOSPACE"
             for request in (m.LeaseGrantRequest(TTL=2), *(wrap(self._workload.put()) for wrap in _WRAPPERS)):
                 assert await call(request, route) is None, f"a write was accepted despite a NOSPACE alarm: {request}"
 
@@ -138,7 +139,7 @@ class Alarms:
             lambda: expected <= self._model.alarms.keys(), "corruption to be detected", timeout_seconds=seconds
         )
         for request in (self._workload.put(), m.DeleteRangeRequest(**ALL_KEYS), m.LeaseGrantRequest(TTL=2)):
-            assert not await clients.call(request, clients.voter_route()), (
+            assert await clients.call(request, clients.voter_route()) is None, (
                 f"a write was accepted despite a CORRUPT alarm: {request}"
             )
 

@@ -322,10 +322,7 @@ def summarize(response: Any) -> object:
         case m.DeleteRangeResponse():
             return response.deleted, list(response.prev_kvs)
         case m.TxnResponse():
-            return response.succeeded, [
-                summarize(one.response_range or one.response_put or one.response_delete_range or one.response_txn)
-                for one in response.responses
-            ]
+            return response.succeeded, [summarize(one.response) for one in response.responses]
     return None
 
 

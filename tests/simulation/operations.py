@@ -543,7 +543,7 @@ class Operations(Faults):
     async def backup(self, member: MemoryMember, _: float) -> None:
         """Check that a backup and a hash include a deletion that the engine may not have yet."""
         run = member.is_running and member.parts  # the process that acknowledges the deletion
-        if not (deletion := await self._call(member, m.DeleteRangeRequest(**ALL_KEYS))):
+        if (deletion := await self._call(member, m.DeleteRangeRequest(**ALL_KEYS))) is None:
             return
         revision = deletion.header.revision
         client = Client(channel=await self._clients.channel(self._clients.route(member)), random=self._random)

@@ -237,7 +237,7 @@ class _Simulation:
         with trio.move_on_after(_PROGRESS_SECONDS):
             for member in filter(clients.is_voter, self._cluster.members):
                 for request in (m.AlarmRequest(m.AlarmAction.GET), m.RangeRequest(**ALL_KEYS)):
-                    while not await clients.call(request, clients.route(member)):  # noqa: ASYNC110 # a retry loop
+                    while await clients.call(request, clients.route(member)) is None:  # noqa: ASYNC110 # a retry loop
                         await trio.sleep(0.2)
             return
         raise AssertionError(f"a member serves no requests after the faults: {self._cluster.describe()}")

@@ -63,6 +63,11 @@ def to_enum(member: E, kind: type[E]) -> E:
     return member
 
 
+def order_for(sort_target: int, sort_order: int) -> int:
+    """Return the order to request. Without one, a server applies the limit first, and sorts only the remaining keys."""
+    return sort_order or (m.SortOrder.ASCEND if sort_target else m.SortOrder.NONE)
+
+
 def lease_id_of(lease: LeaseId) -> int:
     """Return the ID of a lease, which may be given as an unsigned number. Raises TypeError for other objects."""
     if type(lease) is int and lease < 2**63:
