@@ -96,7 +96,7 @@ def test_logging_exposes_its_lock() -> None:
 
 
 def test_asyncio_fires_a_timer_early_by_its_clock_resolution() -> None:
-    """Used by `testing/aio_loop.py`. Without it, virtual timers are only less exact."""
+    """Used by `testing/aio/loop.py`. Without it, virtual timers are only less exact."""
     fired = []
     with closing(asyncio.SelectorEventLoop()) as loop:
         loop._clock_resolution = 7200
@@ -106,7 +106,7 @@ def test_asyncio_fires_a_timer_early_by_its_clock_resolution() -> None:
 
 
 def test_an_asyncio_tasks_finalizer_reports_its_unretrieved_error_once() -> None:
-    """Used by `testing/aio_program.py`."""
+    """Used by `testing/aio/program.py`."""
 
     async def crash() -> None:
         raise KeyError

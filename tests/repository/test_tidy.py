@@ -94,7 +94,7 @@ BANS = (
             *("client/blocking_runner.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
             *("client/log.py", "client/result.py", "client/statements.py", "client/thread_lookups.py"),
             "testing/simulation.py",  # keeps other threads from drawing the scheduler's random numbers
-            *("testing/aio_loop.py", "testing/aio_clients.py", "testing/guest.py", "testing/offline.py"),
+            *("testing/aio/loop.py", "testing/aio/clients.py", "testing/aio/guest.py", "testing/offline.py"),
         ),
     ),
     Ban(
@@ -102,7 +102,7 @@ BANS = (
         "there is one loop, and it is Trio's",
         owners=(
             *("client/aio_runner.py", "client/any_loop.py"),
-            *("testing/aio_loop.py", "testing/aio_program.py"),
+            *("testing/aio/loop.py", "testing/aio/program.py"),
         ),
     ),
     Ban("open", "files are opened by the file system that is passed in"),

@@ -20,9 +20,9 @@ import sniffio
 import trio
 
 from trioetcd.client.result import CLOSED
-from trioetcd.testing import aio_loop
-from trioetcd.testing.aio_loop import VirtualLoop
-from trioetcd.testing.aio_program import Program
+from trioetcd.testing.aio import loop as aio_loop
+from trioetcd.testing.aio.loop import VirtualLoop
+from trioetcd.testing.aio.program import Program
 
 YEAR = 365 * 86_400
 

@@ -14,8 +14,8 @@ from typing import Any, Final, NoReturn
 from trioetcd.client import aio_runner, connect
 from trioetcd.client.result import CLOSED, Result
 from trioetcd.client.thread import Block, TrioThread, Work, serve
-from trioetcd.testing.aio_loop import VirtualLoop
-from trioetcd.testing.guest import Guest
+from trioetcd.testing.aio.guest import Guest
+from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.offline import Offline
 
 _OTHER_THREAD: Final = "a simulated client was called from another thread; call it from the test's event loop"

@@ -33,7 +33,7 @@ from random import Random
 from typing import Any, Final, NoReturn, Self
 
 from trioetcd.client.log import THREAD
-from trioetcd.testing.guest import Guest
+from trioetcd.testing.aio.guest import Guest
 
 _FREE_PASSES: Final = 1000
 _PASS_SECONDS: Final = 0.0001

@@ -19,7 +19,7 @@ from importlib.util import find_spec
 from typing import Any, Final, Generic, TypeVar, cast
 
 from trioetcd.client.result import CLOSED
-from trioetcd.testing.aio_loop import VirtualLoop
+from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.time_limit import asyncio_stacks
 
 T = TypeVar("T")

@@ -1,0 +1,8 @@
+"""Runs asyncio programs on virtual time. Users import its classes from `trioetcd.testing.aio_virtual`.
+
+virtual     AioVirtualEtcd: the cluster, and `run`
+loop        the event loop
+guest       the Trio run that the loop drives
+program     runs the program to its end, and reports its errors
+clients     connects the program's clients to the simulation
+"""

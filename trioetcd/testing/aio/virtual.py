@@ -1,0 +1,179 @@
+"""`VirtualEtcd` for asyncio programs: the `virtual_etcd_aio` fixture.
+
+The cluster is an ordinary `VirtualEtcd` in the Trio run that `loop` drives. Its async methods are forwarded there
+like the calls of the asyncio client, and take their signatures and docstrings from it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+import trio
+
+from trioetcd.client import Endpoint, aio
+from trioetcd.client.misuse import needs_with, unguarded
+from trioetcd.testing.aio.clients import GuestRunner, SimulatedClients
+from trioetcd.testing.aio.loop import VirtualLoop
+from trioetcd.testing.aio.program import Program
+from trioetcd.testing.member import MemoryMember
+from trioetcd.testing.simulation import seeded_scheduler
+from trioetcd.testing.virtual import VirtualEtcd
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+def _call(
+    method: Callable[Concatenate[VirtualEtcd, P], Awaitable[T]],
+) -> Callable[Concatenate[AioVirtualEtcd, P], Coroutine[Any, Any, T]]:
+    @wraps(method)
+    async def call(self: AioVirtualEtcd, /, *args: P.args, **options: P.kwargs) -> T:
+        return await self.in_trio(partial(method, self._etcd, *args, **options))
+
+    return call
+
+
+def _block(
+    method: Callable[Concatenate[VirtualEtcd, P], AbstractAsyncContextManager[T]],
+) -> Callable[Concatenate[AioVirtualEtcd, P], AbstractAsyncContextManager[T]]:
+    @needs_with
+    @wraps(method)
+    @asynccontextmanager
+    async def block(self: AioVirtualEtcd, /, *args: P.args, **options: P.kwargs) -> AsyncIterator[T]:
+        async with self._running().hold(unguarded(method(self._etcd, *args, **options))) as held:
+            yield held.entered()
+
+    return block
+
+
+class AioVirtualEtcd:
+    """A cluster for asyncio programs, with the arguments and faults of `VirtualEtcd`: `AioVirtualEtcd().run(main)`.
+
+    During `run`, every `aio.connect` reaches this cluster. Addresses other than `endpoints` are assigned to the members
+    in turn, when they are first dialed. Real connections are refused, except to a `MemoryServer` or to `allow_hosts`,
+    each of which is a HOST or a HOST:PORT.
+    """
+
+    def __init__(
+        self, size: int = 3, *, seed: int = 0, latency: float = 0.005, allow_hosts: Sequence[str] = (), **options: Any
+    ) -> None:
+        self._allow_hosts = allow_hosts
+        self._seed = seed
+        self._etcd = etcd = VirtualEtcd(size, seed=seed, latency=latency, **options)
+        self.cluster, self.credentials, self.random = etcd.cluster, etcd.credentials, etcd.random
+        self._aliases: dict[str, int] = {}
+        self._runner: GuestRunner | None = None
+
+    leader = _call(VirtualEtcd.leader)
+    kill = _call(VirtualEtcd.kill)
+    start = _call(VirtualEtcd.start)
+    pause = _call(VirtualEtcd.pause)
+    resume = _call(VirtualEtcd.resume)
+    partition = _call(VirtualEtcd.partition)
+    heal = _call(VirtualEtcd.heal)
+    cut_connections = _call(VirtualEtcd.cut_connections)
+    lose_response = _call(VirtualEtcd.lose_response)
+    slow_disk = _call(VirtualEtcd.slow_disk)
+    compact = _call(VirtualEtcd.compact)
+    advance = _call(VirtualEtcd.advance)
+    random_faults = _block(VirtualEtcd.random_faults)
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The client URLs, by member number."""
+        self._running()
+        return self._etcd.endpoints
+
+    @property
+    def client_options(self) -> dict[str, Any]:
+        """`credentials`, as a keyword argument of `aio.connect`."""
+        return {"credentials": self.credentials}
+
+    def connect(self, *members: int, **options: Any) -> AbstractAsyncContextManager[aio.Client]:
+        """Open a client connected to the given members, or to all members."""
+        endpoints = [self.member(number).client_url for number in members] or self.endpoints
+        return aio.connect(endpoints, **self.client_options | options)
+
+    def logs(self) -> str:
+        """Return the last 1,000 log lines of the members, interleaved with the injected faults."""
+        return self._etcd.logs()
+
+    def member(self, number: int) -> MemoryMember:
+        self._running()
+        return self._etcd.member(number)
+
+    async def in_trio(self, function: Callable[[], Awaitable[T]]) -> T:
+        """Call an async method of `cluster`: `await etcd.in_trio(etcd.cluster.add_member)`."""
+        return await self._running().run(function)
+
+    def run(self, main: Callable[[], Coroutine[Any, Any, T]], *, seconds: float | None = None) -> T:
+        """Like `asyncio.run(main())`, on virtual time and beside the cluster. It also seeds the `random` module.
+
+        A task's error that nobody awaits is raised at the end, unless the program sets the loop's exception handler.
+
+        Raises:
+            TimeoutError: `main` ran for `seconds` that `advance` did not skip, or a task ignored its cancellation.
+            RuntimeError: The program needs something that cannot be simulated, such as a socket, a subprocess, a thread
+                that calls the loop, or a real server. Catching the original error does not prevent this.
+        """
+        if self.cluster.members:
+            raise RuntimeError("this cluster has already run; create another AioVirtualEtcd")
+        if not callable(main):
+            raise TypeError(f"expected an async function, as in `run(main)`, not {main!r}")
+        with ExitStack() as stack:
+            stack.enter_context(seeded_scheduler(self._seed))
+            stack.callback(random.setstate, random.getstate())
+            random.seed(self._seed)
+            loop = stack.enter_context(VirtualLoop(self._seed).running())
+            stack.enter_context(
+                SimulatedClients(loop, partial(self._client_defaults, loop), self._allow_hosts).enforced()
+            )
+            stack.callback(setattr, self, "_runner", None)
+            is_ready, overrun = trio.Event(), loop.create_future()
+            loop.guest.start_soon(self._run_cluster, loop, is_ready, overrun, math.inf if seconds is None else seconds)
+            loop.guest.run_until(lambda: is_ready.is_set() or loop.failure is not None)
+            if loop.failure is not None:
+                raise loop.failure
+            self._runner = GuestRunner(loop.guest)
+            return Program(loop, main()).run(overrun)
+
+    async def _run_cluster(
+        self, loop: VirtualLoop, is_ready: trio.Event, overrun: asyncio.Future[str], seconds: float
+    ) -> None:
+        try:
+            async with self._etcd.running():
+                is_ready.set()
+                overrun.set_result(await self._etcd._skipper.wait_simulated(seconds))  # noqa: SLF001 # not API
+                await trio.sleep_forever()
+        except Exception as error:
+            if is_ready.is_set() and not loop.is_running():  # the program has ended, and will not read `failure`
+                raise
+            loop.fail(error)  # the guest must keep running, so that the program's tasks can exit
+
+    def _running(self) -> GuestRunner:
+        if self._runner is None:
+            raise RuntimeError(
+                "this cluster runs only during its test; a fixture can give the program any address, "
+                "or return an async context manager that the test enters"
+            )
+        return self._runner
+
+    def _client_defaults(self, loop: VirtualLoop) -> dict[str, Any]:
+        own = random.Random(loop.random.random())  # noqa: S311 # reproducible by design
+        name = next(self._etcd._client_names)  # noqa: SLF001 # not API
+        return {"open_stream": partial(self._dial, name), "transport": "grpc", "random": own}
+
+    async def _dial(self, name: str, endpoint: Endpoint) -> trio.abc.Stream:
+        url, urls = endpoint.url, self._etcd.endpoints
+        if url not in urls:
+            url = urls[self._aliases.setdefault(url, len(self._aliases)) % len(urls)]
+        stream = await self._etcd._dial(name, url)  # noqa: SLF001 # not API
+        if endpoint.tls:
+            vars(stream)["protocol"] = "h2"  # TLS is not simulated, but the client checks the result of its handshake
+        return stream
