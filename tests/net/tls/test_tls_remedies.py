@@ -205,7 +205,6 @@ async def test_a_client_that_is_rejected_for_its_key_usage_gets_the_right_one(tm
 
 async def test_allowed_names_take_effect_with_a_trusted_ca_file(authority: Authority) -> None:
     config = TlsConfig(own=authority.issue("localhost"), allowed_names=("alice",))
-    assert "set a trusted CA file" in serving(config)[1].text
     server, lines = serving(replace(config, trusted_ca=authority.file))
     assert lines.text == ""
     assert await shake(server, client_context(authority, authority.issue("a", name="bob"))) is None

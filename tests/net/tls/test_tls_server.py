@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import ssl
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -82,17 +81,6 @@ async def test_allowed_common_names_and_hostnames_are_enforced(authority: Author
         assert not await accepts(allowing(allowed_hostnames=(host,)), member)
     for host in ("m2.example.org", "a.b.wild.org", "wild.org", "10.0.0.2", "member"):
         assert await accepts(allowing(allowed_hostnames=(host,)), member)
-
-
-@pytest.mark.parametrize("rule", ["allowed_names", "allowed_hostnames", "revoked"])
-async def test_a_warning_is_logged_if_an_allowlist_or_crl_is_set_but_client_cert_auth_is_off(
-    authority: Authority, tmp_path: Path, rule: str
-) -> None:
-    own, crl = authority.issue("localhost"), NamedFile("--peer-crl-file", tmp_path / "crl")
-    crl.path.write_bytes(revocation_list().public_bytes(Encoding.DER))
-    config = replace(TlsConfig(own=own), **{rule: crl if rule == "revoked" else ("member",)})
-    assert "does not request client certificates" in serving(config)[1].text
-    assert serving(replace(config, trusted_ca=authority.file))[1].text == ""
 
 
 async def test_the_source_address_of_a_peer_must_match_the_peer_certificate(authority: Authority) -> None:

@@ -98,8 +98,8 @@ def create_member(hosts: Sequence[str], name: str | None, directory: Certificate
     HOSTS are the DNS names and IP addresses in the member's URLs. localhost is added, unless the CA's name constraints
     forbid it. The files are named after the first host. Use them for both client and peer connections.
 
-    Start every member with --peer-cert-allowed-cn trioetcd-member. Otherwise a client's certificate is also accepted on
-    the peer port, where it bypasses all permissions.
+    If the CA also signs other servers, start every member with --peer-cert-allowed-cn trioetcd-member. Otherwise their
+    certificates are accepted on the peer port, where they bypass all permissions.
     """
     names = [*map(_general_name, hosts)]
     name = _file_name(directory, str(names[0].value).replace(":", "_").replace("*", "_") if name is None else name)
