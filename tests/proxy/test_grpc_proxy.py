@@ -320,6 +320,13 @@ def test_flags_that_need_tls_are_rejected_if_no_cert_file_is_given(flag: str) ->
     assert "requires TLS; add --cert-file" in result.output
 
 
+def test_a_revocation_list_without_a_ca_is_rejected(tmp_path: Path) -> None:
+    flags = ["--auto-tls", f"--data-dir={tmp_path}", "--client-crl-file=crl.pem"]
+    result = CliRunner().invoke(grpc_proxy, ["start", "--listen-addr=127.0.0.1:0", *flags])
+    assert (result.exit_code, list(tmp_path.iterdir())) == (1, [])
+    assert "sends no certificate; add --trusted-ca-file" in result.output
+
+
 def test_the_common_name_check_reads_a_certificate_with_a_harmless_encoding_flaw(tmp_path: Path) -> None:
     """Go and OpenSSL accept an explicit `critical: FALSE`, which DER omits."""
     pair = Authority(trustme.CA(), tmp_path).issue("proxy", name="root")

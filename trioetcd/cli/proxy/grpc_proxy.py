@@ -24,16 +24,18 @@ from trioetcd.client import Tls
 from trioetcd.client.client import open_channel
 from trioetcd.client.transport.endpoints import network as client_network
 from trioetcd.client.transport.endpoints import parse_endpoint
+from trioetcd.client.transport.tls import CheckedTls
 from trioetcd.config import ConfigError, LogConfig, StartRefused, Url, parse_urls
 from trioetcd.config.build import parse_origins
 from trioetcd.config.discovery import SrvDiscovery
+from trioetcd.config.errors import Problems
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.frontend.grpc import Keepalive
 from trioetcd.frontend.http.browsers import BrowserPolicy
 from trioetcd.log import Logger, make_logger, open_sink
 from trioetcd.net.tls.certificate import parse_certificate
-from trioetcd.net.tls.expiry import file_expiries
-from trioetcd.net.tls.files import read_certificates
+from trioetcd.net.tls.expiry import Expiry, file_expiries
+from trioetcd.net.tls.files import BadFile, ReadFile, read_certificates
 from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.net.tls.reloading import Reloaded
 from trioetcd.net.tls.server import TlsServer
@@ -94,8 +96,6 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
         raise ConfigError(f"--listen-addr={options['listen_addr']} requires TLS; {_ENABLE_TLS}")
     metrics_urls = _metrics_urls(options["metrics_addr"], has_tls=tls is not None)
     members = _member_tls(options)
-    if options["cert"]:
-        _reject_common_name(Path(options["cert"]))
     jitter = random.Random()  # noqa: S311 # only for backoff jitter
     tls_server = None if tls is None else TlsServer(tls, endpoint="client", log=log)
     monitor = _certificate_monitor(options, tls_server, log)
@@ -109,7 +109,7 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
     ) as channel:
         upstream = Upstream(
             channel,
-            open_http=client_network(_member_tls(options), has_grpc=False),
+            open_http=client_network(members, has_grpc=False),
             namespace=options["namespace"].encode(),
             random=jitter,
         )
@@ -150,9 +150,12 @@ async def _run(options: Mapping[str, Any], settings: ProxySettings, *, log: Logg
 
 
 def _member_tls(options: Mapping[str, Any]) -> Tls | None:
-    return client_tls(
-        options["cacert"], options["cert"], options["key"], skips_verify=options["insecure_skip_tls_verify"]
-    )
+    skips_verify = options["insecure_skip_tls_verify"]
+    tls = client_tls(options["cacert"], options["cert"], options["key"], skips_verify=skips_verify)
+    if tls is None or tls.cert is None:
+        return tls
+    check = partial(_reject_common_name, Path(tls.cert))
+    return CheckedTls(ca=tls.ca, cert=tls.cert, key=tls.key, check=check, verifies_server=not skips_verify)
 
 
 def _certificate_monitor(
@@ -167,7 +170,16 @@ def _certificate_monitor(
     if server is None and cert is None and ca is None:
         return None
     pair = KeyPair(cert, key) if cert and key else None
-    upstream = Reloaded([*filter(None, (cert, ca))], partial(file_expiries, "upstream", pair, ca, Path.read_bytes))
+
+    def load() -> list[Expiry]:
+        if cert is not None:
+            _reject_common_name(cert.path)
+        return file_expiries("upstream", pair, ca, Path.read_bytes)
+
+    def note_failure(error: BadFile) -> None:
+        log.warning("failed to reload TLS files; keeping the previous ones", error=str(error))
+
+    upstream = Reloaded([*filter(None, (cert, ca))], load, note_failure=note_failure)
     return CertificateMonitor(
         read=lambda now: [*(server.expiries(now) if server else ()), *upstream.current()],
         wall_seconds=lambda: datetime.now(UTC).timestamp(),
@@ -198,15 +210,15 @@ async def _endpoints(options: Mapping[str, Any], listen: tuple[str, int], log: L
     return [str(one.url) for one in records]
 
 
-def _reject_common_name(certificate: Path) -> None:
+def _reject_common_name(certificate: Path, read: ReadFile = Path.read_bytes) -> None:
     """Reject a certificate with a common name, as etcd does: every client would act as that user."""
-    leaf, *_ = read_certificates(NamedFile("--cert", certificate), Path.read_bytes)
+    leaf, *_ = read_certificates(NamedFile("--cert", certificate), read)
     try:
         name = parse_certificate(ssl.PEM_cert_to_DER_cert(leaf)).common_name
     except (TlsFailure, ValueError) as error:
-        raise ConfigError(f"--cert {certificate} cannot be used: {error}") from error
+        raise BadFile(f"--cert {certificate} cannot be used: {error}") from error
     if name:
-        raise ConfigError(
+        raise BadFile(
             f"--cert {certificate} has the common name {name!r}: with auth enabled, all clients would be "
             "that user. Use a certificate without a common name, such as that of `trioetcd cert client '' --name proxy`"
         )
@@ -237,5 +249,6 @@ def _client_tls(options: Mapping[str, Any], listen: Url, log: Logger) -> TlsConf
         min_version=options["tls_min_version"],
         max_version=options["tls_max_version"] or None,
     )
+    Problems(tls.check_listener()).raise_all()
     generator = CertificateGenerator(OsFileSystem(), datetime.now(UTC), log)
     return generator.complete(tls, "--auto-tls", Path(options["data_dir"]) / "fixtures" / "proxy", [listen])

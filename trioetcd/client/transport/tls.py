@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from os import PathLike
+from pathlib import Path
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,3 +29,11 @@ class Tls:
 
 class UnverifiedTls(Tls):
     """Accepts any server certificate, for `--insecure-skip-tls-verify`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckedTls(Tls):
+    """Loads the files only if `check` passes. It gets a function that returns the contents that would be used."""
+
+    check: Callable[[Callable[[Path], bytes]], None]
+    verifies_server: bool = True
