@@ -60,6 +60,14 @@ def explain_missing(empty_sources: Sequence[str], environment: Mapping[str, str]
     return f"{' and '.join(reasons)}, so every client has full access" if reasons else ""
 
 
+def explain_refusal(missing: str) -> str:
+    """A password that is supplied after the first start would not close the store."""
+    return (
+        f"refusing to create a store without root's password: {missing}; set the password. For an open store, "
+        f"remove that setting, or give the image {_ALLOW_NONE}=yes"
+    )
+
+
 def explain_ignored(variable: str) -> str:
     """Outside the image, Bitnami's scripts may be running this program, and they enable authentication themselves."""
     return f"{variable} has no effect outside the container image; for a new cluster, use --{FLAG} instead"

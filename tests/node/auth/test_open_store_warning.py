@@ -1,15 +1,18 @@
-"""A store that is open, although its settings suggest a password, is reported at each start."""
+"""An empty password creates no store, and an existing open store with such settings is reported at each start."""
 
 from __future__ import annotations
 
 import pytest
 import trio
 
+from tests.harness.mistakes import configure
 from tests.node.startup.observing import Logs
 from trioetcd.cli.member.config_listing import write_configuration
+from trioetcd.config import StartRefused
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
 from trioetcd.storage.auth.root_setup import root_setup
+from trioetcd.testing.cluster import MemoryCluster
 
 FLAG, ALLOW = "initial-root-password-file", "ALLOW_NONE_AUTHENTICATION"
 IMAGE, FILE = {"TRIOETCD_IN_IMAGE": "true"}, {"config-file": "e.yml"}
@@ -56,10 +59,27 @@ def test_config_show_warns_too_but_its_output_causes_no_warning(capsys):
     assert f"--{FLAG} is set but empty" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("variables", [{"ETCD_ROOT_PASSWORD": ""}, {OWN[0]: ""}, {ALLOW: "no"}])
+async def test_an_empty_password_creates_no_store(autojump_clock, variables):
+    missing = member_config(gather({}, IMAGE | variables)).missing_root_password
+    async with MemoryCluster(1, start=False, missing_root_password=missing) as cluster:
+        (member,) = cluster.members
+        for _ in range(2):  # the first attempt must leave nothing that counts as a store
+            with pytest.raises(StartRefused, match=f"{next(iter(variables))}.*{ALLOW}=yes"):
+                await member.start()
+        allowed = member_config(gather({}, IMAGE | variables | {ALLOW: "yes"}))
+        configure(member, missing_root_password=allowed.missing_root_password)
+        await member.start()
+        await member.client.put("key", "value")
+
+
 async def test_the_member_warns_at_each_start_until_authentication_is_on(autojump_clock):
     logs, config = Logs(), member_config(gather({}, IMAGE | {"ETCD_ROOT_PASSWORD": ""}))
-    async with logs.cluster(1, missing_root_password=config.missing_root_password) as cluster:
+    async with logs.cluster(1) as cluster:
         (member,) = cluster.members
+        await member.stop()
+        configure(member, missing_root_password=config.missing_root_password)
+        await member.start()
         for requests in ((), root_setup(b"").requests):
             await trio.sleep(1)
             for request in requests:

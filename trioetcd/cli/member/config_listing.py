@@ -35,7 +35,9 @@ def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]
     if settings.ignored_root_variable:
         warnings += (explain_ignored(settings.ignored_root_variable),)
     if settings.missing_root_password:
-        warnings += (f"unless authentication is already on: {settings.missing_root_password}",)
+        warnings += (
+            f"unless authentication is already on: {settings.missing_root_password}; a new store would be refused",
+        )
     try:
         config = member_config(settings, has_log=_may_have_log)
         warnings += config.warnings
