@@ -24,7 +24,13 @@ from trioetcd.tools.backup.prefix import SavedKeys, State, make_plan, write_keys
 
 async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> dict[bytes, State]:
     shown: dict[bytes, State] = {}
-    plan = await make_plan(pair.source_client, saved, overwrites=overwrites, show=lambda a, b: shown.update({b: a}))
+    plan = await make_plan(
+        pair.source_client,
+        saved,
+        overwrites=overwrites,
+        keeps_ended_leases=True,
+        show=lambda a, b: shown.update({b: a}),
+    )
     await write_keys(pair.source_client, saved, plan, lambda _, is_written: is_written or pytest.fail("skipped"))
     return shown
 
@@ -87,7 +93,7 @@ async def test_a_key_that_is_written_after_the_plan_is_skipped(autojump_clock: M
     saved = SavedKeys(machine_of(pair.source), b"p/", BytesIO())
     await client.delete("p/", prefix=True)
     await client.put("p/b", "changed")
-    plan = await make_plan(client, saved, overwrites=True, show=lambda *_: None)
+    plan = await make_plan(client, saved, overwrites=True, keeps_ended_leases=True, show=lambda *_: None)
     for key in "ab":
         await client.put(f"p/{key}", "newest")
     await write_keys(client, saved, plan, lambda one, is_written: reports.update({one.key: is_written}))
@@ -162,7 +168,7 @@ async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock
             await client.put(f"p/{number}", "v" * 100)
         saved = SavedKeys(machine_of(cluster), b"p/", BytesIO())
         await client.delete("p/", prefix=True)
-        plan = await make_plan(client, saved, overwrites=False, show=lambda *_: None)
+        plan = await make_plan(client, saved, overwrites=False, keeps_ended_leases=True, show=lambda *_: None)
         await client.put("p/7", "changed after the plan")
         await write_keys(client, saved, plan, lambda one, is_written: written.update({one.key: is_written}))
         assert written == {b"p/%d" % number: number != 7 for number in range(40)}

@@ -30,7 +30,7 @@ async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump
         lease = f"{number:016x}"
         lines += [
             {"lease": lease, "ttl": 60},
-            *({"key": f"{lease}/{one}", "value": "", "lease": lease} for one in "ab"),
+            *({"key": f"{lease}/{one}", "value": "", "lease": lease} for one in "xy"),
         ]
     exported, count = [], export_import._Count("copied")
     async with distant_cluster(3, 0.05) as cluster:
@@ -127,7 +127,7 @@ async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(au
     ]
 
 
-def test_an_export_at_an_earlier_revision_keeps_a_key_whose_lease_has_ended(tmp_path: Path):
+def test_an_export_at_an_earlier_revision_keeps_a_key_whose_lease_has_ended_only_on_request(tmp_path: Path):
     with MemoryServer() as server:
 
         def run(*words: object) -> Result:
@@ -136,9 +136,11 @@ def test_an_export_at_an_earlier_revision_keeps_a_key_whose_lease_has_ended(tmp_
         leases = [{"lease": f"{one:016x}", "ttl": 60} for one in (1, 2)]
         keys = [{"key": key, "value": "old", "lease": f"{one:016x}"} for key, one in (("a", 1), ("b", 1), ("c", 2))]
         assert run_import(server, *leases, *keys).exit_code == 0  # revision 2
+        assert run("put", "lock/1", "", "--lease=1").exit_code == 0
         for words in (("put", "b", "new"), ("put", "d", "new"), ("del", "c"), ("lease", "revoke", 1)):
             assert run(*words).exit_code == 0
-        exported = run("export", "--rev=2").stdout
+        keeping = run("export", "--rev=3", "--keep-ended-leases")
+        exported = keeping.stdout
         assert [*map(read_line, exported.splitlines())] == [
             KeyLine(b"a", b"old", 0),
             KeyLine(b"b", b"old", 0),
@@ -146,10 +148,15 @@ def test_an_export_at_an_earlier_revision_keeps_a_key_whose_lease_has_ended(tmp_
             KeyLine(b"c", b"old", 2),
         ]
 
-        assert run("export", "--rev=2").stderr.endswith("export again with --skip-ended-leases:\n  'a'\n  'b'\n")
-        skipping = run("export", "--rev=2", "--skip-ended-leases")
-        assert skipping.stdout.splitlines() == exported.splitlines()[2:]
-        assert skipping.stderr == "exported 1 key\nskipped 2 keys whose leases have ended:\n  'a'\n  'b'\n"
+        assert keeping.stderr.endswith("such keys never expire:\n  'a'\n  'b'\n")
+        assert "restart that program:\n  'lock/1'\n" in keeping.stderr
+        for flags in ([], ["--skip-ended-leases"]):
+            skipping = run("export", "--rev=2", *flags)
+            assert skipping.stdout.splitlines() == exported.splitlines()[2:]
+            assert skipping.stderr == (
+                "exported 1 key\nskipped 2 keys whose leases have ended "
+                "(--keep-ended-leases exports them as permanent keys):\n  'a'\n  'b'\n"
+            )
 
         (file := tmp_path / "keys.jsonl").write_text(exported)
         run("compaction", 3)

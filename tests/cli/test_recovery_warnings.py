@@ -1,7 +1,8 @@
-"""`import` and `backup restore-prefix` name the keys that need attention after a deletion is undone."""
+"""`import` and `backup restore-prefix` break no lock when they undo a deletion, and name the keys that they skip."""
 
 from __future__ import annotations
 
+from functools import partial
 from io import BytesIO
 from random import Random
 from types import SimpleNamespace
@@ -20,7 +21,6 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
 from trioetcd.tools.backup.prefix import SavedKeys, make_plan
 
-LOCKS = "may be locks"
 COMMANDS = pytest.mark.parametrize("command", ["import", "import --only-missing", "restore-prefix"])
 
 
@@ -32,7 +32,8 @@ async def save(cluster, command):
 
     async def restore():
         if command == "restore-prefix":
-            plan = await make_plan(client, saved, overwrites=True, show=lambda *_: None)
+            show = partial(prefix._show, overwrites=True)
+            plan = await make_plan(client, saved, overwrites=True, keeps_ended_leases=False, show=show)
             await prefix._write(SimpleNamespace(client=client), saved, plan)
         else:
             parsed = (read_line(line.decode()) for line in lines)
@@ -46,57 +47,52 @@ def listed(text):
 
 
 @COMMANDS
-async def test_only_recreated_keys_that_end_in_their_live_lease_are_named(autojump_clock, capsys, command):
-    live, ended, negative = 0xABC, 0xDEF, -0x123
-    named = {"lock/-123": negative, "lock/abc": live, "padded/0000000000000abc": live}
-    others = {"a/def": ended, "z/def": ended, "other/def": live, "plain/0": 0, "changed/abc": live}
+async def test_places_are_recognized_by_their_names_and_skipped(autojump_clock, capsys, command):
+    live, negative = 0xABC, -0x123
+    places = {"lock/-123": negative, "lock/abc": live, "padded/0000000000000abc": live}
+    others = {"abc": live, "node-abc": live, "other/def": live, "plain/0": 0}
     async with MemoryCluster(1) as cluster:
         client = cluster.client
-        for lease in (live, ended, negative):
+        for lease in (live, negative):
             await client.lease_grant(60, lease_id=lease)
-        await client.txn(success=[put_op(key, "", lease=lease) for key, lease in (named | others).items()])
-        await client.txn(success=[put_op(f"m/{one}", "") for one in range(100)])  # `ended` is in two batches
+        await client.txn(success=[put_op(key, "owner", lease=lease) for key, lease in (places | others).items()])
         restore = await save(cluster, command)
         await client.delete("", prefix=True)
-        await client.lease_revoke(ended)
-        before = (await client.put("changed/abc", "")).header.revision
         await restore()
-        after = await client.get("", prefix=True, count_only=True)
-        assert (after.count, after.header.revision) == (108, before + 2)
-        text = capsys.readouterr().err
-        assert (text.count(LOCKS), listed(text)) == (1, [*named])
-        await restore()
-        assert LOCKS not in capsys.readouterr().err
+        assert [pair.key.decode() for pair in (await client.get("", prefix=True)).kvs] == [*others]
+    output = capsys.readouterr()
+    omitted = [line.removeprefix("omit lock  ") for line in output.out.splitlines() if line.startswith("omit lock")]
+    assert listed(output.err) + omitted == [*places]
 
 
 @COMMANDS
-async def test_restarting_the_owners_frees_a_lock_and_keeps_a_service_registered(autojump_clock, capsys, command):
-    """Like a Go program with one session, each owner keeps its lease although its keys were deleted."""
-
-    async def program(task_status):
-        with trio.CancelScope() as running:
-            async with client.lease(5) as lease:
-                await client.put(f"service/{lease.id:x}", "", lease=lease.id)
-                task_status.started((running, lease.id))
-                await trio.sleep_forever()
-
-    async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_a_former_holder_gets_neither_its_lock_nor_its_lease_back(autojump_clock, command, has_ended):
+    async with MemoryCluster(1) as cluster:
         client = cluster.client
-        owners = [await nursery.start(program) for _ in range(2)]
-        for _, lease in owners:
-            await client.put(f"lock/{lease:x}", "", lease=lease)
+        for lease in (1, 2):  # a holder and a waiter
+            await client.put(f"lock/{lease}", "", lease=await client.lease_grant(3600, lease_id=lease))
         restore = await save(cluster, command)
         await client.delete("", prefix=True)
+        if has_ended:
+            await client.lease_revoke(1)
         await restore()
-        assert len({pair.create_revision for pair in (await client.get("lock/", prefix=True)).kvs}) == 1
-        assert "restart the programs" in capsys.readouterr().err
-        for running, _ in owners:
-            running.cancel()
-            await nursery.start(program)
         async with client.lock("lock", timeout=10):
             assert (await client.get("lock/", prefix=True)).count == 1
-        assert (await client.get("service/", prefix=True)).count == 2
-        nursery.cancel_scope.cancel()
+        assert ((await client.lease_time_to_live(1)).TTL < 0) == has_ended
+
+
+async def test_restoring_a_prefix_omits_and_names_the_keys_of_ended_leases(autojump_clock, capsys):
+    async with MemoryCluster(1) as cluster:
+        client = cluster.client
+        await client.put("kept", "", ttl=3600)
+        await client.put("token", "", ttl=5)
+        restore = await save(cluster, "restore-prefix")
+        await client.delete("kept")
+        await trio.sleep(10)
+        await restore()
+        assert [pair.key for pair in (await client.get("", prefix=True)).kvs] == [b"kept"]
+    assert capsys.readouterr().out == "create     kept\nomit       token\nWrote 1 key.\n"
 
 
 async def test_an_import_that_fails_later_still_names_the_first_locks(autojump_clock, capsys):
@@ -108,7 +104,7 @@ async def test_an_import_that_fails_later_still_names_the_first_locks(autojump_c
     assert listed(capsys.readouterr().err) == [*(f"\\x1b{one:02}/7" for one in range(10)), "and 2 more"]
 
 
-async def test_a_user_who_cannot_read_can_still_import_and_is_warned(autojump_clock, capsys):
+async def test_a_user_who_cannot_read_can_still_import(autojump_clock, capsys):
     async with MemoryCluster(1, bcrypt_cost=4) as cluster:
         await cluster.client.lease_grant(60, lease_id=7)
         for request in (
@@ -125,8 +121,11 @@ async def test_a_user_who_cannot_read_can_still_import_and_is_warned(autojump_cl
         async with open_client(cluster.network, endpoints, Random(0), credentials=("writer", "w")) as client:
             with pytest.raises(PermissionDenied):
                 await client.get("lock/7")
-            await export_import._import_counted(client, [KeyLine(b"lock/7", b"", 7)], only_missing=False)
-    assert listed(capsys.readouterr().err) == ["lock/7"]
+            await export_import._import_counted(
+                client, [KeyLine(b"lock/7", b"", 7), KeyLine(b"k", b"", 7)], only_missing=False
+            )
+    assert listed(text := capsys.readouterr().err) == ["lock/7"]
+    assert text.startswith("imported 1 key\n")
 
 
 @pytest.mark.parametrize("max_txn_ops", [1, 128])
