@@ -7,6 +7,7 @@ proxy                 an empty directory that keeps etcd from starting here
 member/
 id, stopped         the directory's ID, and why it may not serve (`node/startup/marks.py`)
 forced-new-cluster  exists once --force-new-cluster has been used
+lease-deadlines     when an embedded member's leases end (`node/leases/stopped_time.py`)
 db                  the storage engine (`storage/engine/folder.py` has its sibling directories)
 snap                snapshot files
 wal                 the write-ahead log, unless --wal-dir is set
@@ -55,6 +56,10 @@ class Layout(NamedTuple):
     @property
     def stop_mark(self) -> Path:
         return self.member / "stopped"
+
+    @property
+    def lease_deadlines(self) -> Path:
+        return self.member / "lease-deadlines"
 
     @property
     def force_note(self) -> Path:
