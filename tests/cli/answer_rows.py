@@ -153,6 +153,12 @@ async def give_up(cell):
             await trio.sleep(26)  # a grant that arrives after its revocation leaves an empty lease until its TTL ends
 
 
+@row("locks")
+async def list_locks(cell):
+    async with cell.root.lock("l", ttl=600, owner="me"):
+        await cell.finish("locks", r"\nl +holds +\w+ +\d+s +me\n$")
+
+
 @row("elect --listen")
 async def observe(cell):
     async with (

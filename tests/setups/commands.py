@@ -208,12 +208,13 @@ def mirror(cell: Cell) -> None:
     copying.until(lambda: not cell.admin.get_value("app/to/a"))
 
 
-@row("lock, elect")
+@row("lock, elect, locks")
 def locks(cell: Cell) -> None:
     assert cell.run("lock app/lock --ttl=600 printenv ETCD_LOCK_KEY").startswith("app/lock/")
     leader = cell.start("elect app/election winner")
     leader.expect("winner")
     cell.start("elect app/election --listen").expect("winner")
+    assert [(one["state"], one["owner"]) for one in cell.json("locks app/election")["locks"]] == [("holds", "winner")]
     leader.stop().succeed()
     assert [cell.admin.get(name, prefix=True).count for name in ("app/lock/", "app/election/")] == [0, 0]
 

@@ -82,7 +82,10 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
                 exit_code = await run_locked(command, held)
             else:
                 exit_code = 0
-                call.display.show(await call.client.get(held.key))
+                found = await call.client.get(held.key)
+                for pair in found.kvs:
+                    pair.value = b""  # scripts expect etcdctl's output, whose locks have no owner
+                call.display.show(found)
                 await trio.sleep_forever()
 
     try:

@@ -9,6 +9,8 @@ waits for all earlier readers and writers, so later readers cannot starve it.
 from __future__ import annotations
 
 import math
+import os
+import socket
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from random import Random
@@ -27,10 +29,16 @@ class Lock(Ownership):
     """A held lock. Fence writes with `guard` or `revision`."""
 
 
+def this_process() -> bytes:
+    """Return the default owner of a lock."""
+    return os.fsencode(f"{socket.gethostname()} pid {os.getpid()}")
+
+
 @asynccontextmanager
 async def open_lock(
     *,
     queue: KeyQueue,
+    owner: bytes,
     lease: AbstractAsyncContextManager[Lease],
     timeout: float | None,
     deadline: float,
@@ -42,7 +50,7 @@ async def open_lock(
     """
     queue_deadline = min(deadline, trio.current_time() + queue_seconds)
     with expecting_responses(queue.channel, deadline, f"a lock with timeout={timeout}") as acquiring:
-        async with lease as kept, queue.own(kept, b"", deadline=queue_deadline) as place:
+        async with lease as kept, queue.own(kept, owner, deadline=queue_deadline) as place:
             acquiring.deadline = math.inf
             if acquiring.cancel_called:  # too late to lift the deadline
                 await trio.lowlevel.checkpoint()
