@@ -107,9 +107,11 @@ class KeysHandler:
             except ValueError as error:
                 raise V2Error(V2ErrorKind.INVALID_FORM, str(error).encode()) from error
             parsed = parse(request, body, now=self._keys.now())
-            await self._check_access(self._responder.caller_of(request, context), parsed.change)
+            caller = self._responder.caller_of(request, context)
+            if not await self._has_access(caller, parsed.change):
+                raise V2Error(V2ErrorKind.UNAUTHORIZED, b"Insufficient credentials")
             if request.method in {"GET", "HEAD"}:
-                await self._read(connection, request, parsed)
+                await self._read(connection, request, parsed, caller)
                 return
             event = await self._keys.change(parsed.change)
         except V2Error as error:
@@ -120,15 +122,13 @@ class KeysHandler:
         encoded = encode_action(event) if hides else encode_event(event)
         await self._responder.send(connection, request, status, self._fields(event.index), encoded)
 
-    async def _check_access(self, caller: Caller, change: V2Request) -> None:
-        allowed = await self._auth.may_access(
+    async def _has_access(self, caller: Caller, change: V2Request) -> bool:
+        return await self._auth.may_access(
             caller,
             change.path.removeprefix(KEYS_PATH),
             writes=change.method not in {"GET", "HEAD"},
             recursive=change.recursive,
         )
-        if not allowed:
-            raise V2Error(V2ErrorKind.UNAUTHORIZED, b"Insufficient credentials")
 
     def _fields(self, index: int) -> HeaderList:
         commit, term = self._position()
@@ -142,11 +142,11 @@ class KeysHandler:
 
     # -- reads
 
-    async def _read(self, connection: ServerConnection, request: Request, parsed: KeysRequest) -> None:
+    async def _read(self, connection: ServerConnection, request: Request, parsed: KeysRequest, caller: Caller) -> None:
         if parsed.quorum and request.method == "GET":
             await self._keys.wait_linearizable()
         elif parsed.wait:
-            await self._wait(connection, request, parsed)
+            await self._wait(connection, request, parsed, caller)
             return
         store, path = self._keys.store, parsed.change.path.rstrip(b"/")
         try:
@@ -179,8 +179,8 @@ class KeysHandler:
                 chunk = await next_slice(slices)
             await connection.end_stream()
 
-    async def _wait(self, connection: ServerConnection, request: Request, parsed: KeysRequest) -> None:
-        """Send the headers immediately, then stream events as they occur."""
+    async def _wait(self, connection: ServerConnection, request: Request, parsed: KeysRequest, caller: Caller) -> None:
+        """Send the headers immediately, then stream events for as long as the caller has access."""
         index = self._keys.store.index
         change, client = parsed.change, current_flow.get().client
         with self._keys.watching(
@@ -189,7 +189,7 @@ class KeysHandler:
             fields = (*self._fields(index), *UNBUFFERED)
             await connection.start_stream_prepared(self._responder.head(request, 200, fields))
             await connection.send_head()
-            while (event := await _next_event(waiting, client)) is not None:
+            while (event := await _next_event(waiting, client)) is not None and await self._has_access(caller, change):
                 encoded = self._encoded.of(event)
                 await connection.send_long_chunk(Parts(len(encoded.json), (counted(encoded.json),)))
                 if not parsed.stream:

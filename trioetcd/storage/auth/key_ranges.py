@@ -51,6 +51,11 @@ class KeyRanges:
         end = self._ends[place]
         return end is None or (key < end and range_end != FROM_KEY and range_end <= end)
 
+    def includes(self, other: KeyRanges) -> bool:
+        """Return whether the set contains every key of `other`."""
+        intervals = zip(other._starts, other._ends, strict=True)
+        return other is self or all(self.covers(start, end or FROM_KEY) for start, end in intervals)
+
     def covers_all(self, keys: Sequence[bytes]) -> bool:
         """Return whether the set contains all of the sorted `keys`. It checks one key in each interval."""
         place = 0
@@ -63,6 +68,9 @@ class KeyRanges:
                 break
             place = keys.bisect_left(end) if isinstance(keys, SortedKeys) else bisect_left(keys, end, place)
         return True
+
+
+ALL_KEYS: Final = KeyRanges([(b"", None)])
 
 
 class Permitted(NamedTuple):
