@@ -91,6 +91,16 @@ class Supervisor:
             scope.cancel()
         self._failed.set()
 
+    def report(self, error: Exception) -> None:
+        """Stop the member now if `error` contains a storage failure. The caller still raises it.
+
+        An exception reaches its supervised task only after the tasks beside it have finished their cleanup, and some of
+        that waits for a quorum until the member stops.
+        """
+        for cause in leaves(error):
+            if isinstance(cause, STORAGE_FAILURES):
+                self.fail(cause)
+
     async def start(self, nursery: trio.Nursery, role: Role, run: Run, *args: object) -> None:
         """Like `nursery.start`."""
         await nursery.start(self._run, role, partial(run, *args), name=_name_of(run))

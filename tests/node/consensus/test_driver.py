@@ -101,7 +101,8 @@ async def test_a_wal_write_failure_stops_the_member_and_the_put_is_never_applied
         else:
             member.filesystem.capacity_bytes = 1
         await member.wait_ended()
-        assert waiter.is_waiting
+        with pytest.raises(ApiError, match="server stopped"):
+            await waiter.wait()
         assert machine.store.revision == 2
         assert member.failure.split(DiskFailure)[1] is None
         member.filesystem.capacity_bytes = None

@@ -17,8 +17,9 @@ from trioetcd.scheduling.waiters import Signal
 class CallTasks:
     """Starts and counts the tasks of one connection."""
 
-    def __init__(self, flow: Flow) -> None:
+    def __init__(self, flow: Flow, report_error: Callable[[Exception], None]) -> None:
         self.flow: Final = flow
+        self._report_error = report_error
         self.nursery: trio.Nursery | None = None  # the connection's, while it accepts tasks
         self.count = 0  # running, or scheduled to start
         self.ended = Signal()
@@ -38,7 +39,11 @@ class CallTasks:
 
     async def _run(self, function: Callable[[], Awaitable[None]]) -> None:
         current_flow.set(self.flow)  # the context is a copy of whichever task started this one
-        await function()
+        try:
+            await function()
+        except Exception as error:
+            self._report_error(error)
+            raise
         self.count -= 1
         self.ended.set()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -26,13 +27,23 @@ ALL_UNREAD_BYTES_MAX: Final = 1 << 30
 class GrpcServer:
     """Creates a session for each connection, and runs their timers from a single task."""
 
-    def __init__(self, *, methods: Methods, keepalive: Keepalive | None = None, streams_max: int | None = None) -> None:
-        """`streams_max` limits concurrent streams per connection. None means no limit."""
+    def __init__(
+        self,
+        *,
+        methods: Methods,
+        keepalive: Keepalive | None = None,
+        streams_max: int | None = None,
+        report_error: Callable[[Exception], None] = lambda _: None,
+    ) -> None:
+        """`streams_max` limits concurrent streams per connection. None means no limit.
+
+        `report_error` receives a call's unexpected exception before the other calls of its connection are canceled.
+        """
         self._methods = methods
         self._keepalive = keepalive or Keepalive()
         self._streams_max = STREAM_MAX if streams_max is None else min(streams_max, STREAM_MAX)
         self._heads = HeaderBlockCache(varying=TIMEOUT)
-        self._sessions = Sessions()
+        self._sessions = Sessions(report_error)
 
     def make_session(self, stream: trio.abc.Stream, caller: CallContext, make_http1: MakeSession) -> GrpcSession:
         """Create the session for a new connection.
