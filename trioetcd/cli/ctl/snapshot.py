@@ -52,9 +52,8 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
 
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
-    A learner cannot check the quorum. It must be the only endpoint, and is skipped if it has applied nothing new.
-
-    A learner's first snapshot, and the first one after it was cut off, may still be outdated.
+    A learner cannot check the quorum. It must be the only endpoint, and is skipped if it has no leader or has applied
+    nothing new.
 
     --keep counts the snapshot that was just saved and those with an earlier date. Snapshots that are dated in the
     future cause a warning, and are left alone.
@@ -103,8 +102,8 @@ async def _warn_without_leader(call: Invocation) -> None:
 async def _require_current(call: Invocation, saved_index: int) -> int:
     """Raise an error if a snapshot may be outdated. Return the applied index at a learner, and otherwise 0.
 
-    A learner serves no linearizable request, and never notices that its leader is gone. Only its progress shows that.
-    Among several endpoints it is not used, because it may be older than the last snapshot of a voter.
+    A learner serves no linearizable request, and etcd's never notices that its leader is gone. Only its progress shows
+    that. Among several endpoints it is not used, because it may be older than the last snapshot of a voter.
     """
     if len(call.settings.endpoints) > 1 or not (status := await call.client.status()).isLearner:
         await call.client.member_list(linearizable=True)
