@@ -57,10 +57,19 @@ def assert_serves(member: Server) -> None:
         assert [pair.value for pair in client.get("k", serializable=True).kvs] == [b"v"]
 
 
-def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(tmp_path: Path) -> None:
+@pytest.mark.parametrize("was_restored_before", [False, True])
+def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(
+    tmp_path: Path, was_restored_before: bool
+) -> None:
     member, program = member_in(tmp_path), trioetcd_command()
     *flags, wal_flag = flags_of(member)
     restore = ["utl", "snapshot", "restore", save_and_delete(program, member), *flags]
+    if was_restored_before:  # the old log then starts at the same entry as the new one would
+        shutil.rmtree(tmp_path / "wal")
+        run(program, *restore, wal_flag)
+        with running(member), blocking.connect([member.client_url]) as client:
+            client.delete("k")
+        shutil.rmtree(member.data_dir)
     run(program, *restore)
     problem = "is from before the restore, and would undo it"
     assert problem in run(program, "utl", "export", member.data_dir, tmp_path / "export.snap", wal_flag, code=1)

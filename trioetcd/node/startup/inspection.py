@@ -249,7 +249,8 @@ class StoppedMember:
         if not log.start.index <= (applied := machine.applied.index) <= log.last_index:
             what = f"it has entries {log.start.index} to {log.last_index}, but the database is at {applied}"
             raise WalDamage(self._wal_dir, 0, what)
-        check_log_follows_restore(self._layout, log.start.index, machine)
+        has_run = bool(read_directory_id(self._filesystem, self.data_dir))
+        check_log_follows_restore(self._layout, log.start.index, log.last_index, machine, has_run=has_run)
 
     def how_to_salvage(self) -> str:
         """Return the advice for a damaged WAL."""
