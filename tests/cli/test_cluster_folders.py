@@ -6,6 +6,8 @@ import errno
 import json
 import os
 import shutil
+import subprocess
+import time
 from contextlib import ExitStack
 from itertools import product
 from pathlib import Path
@@ -14,6 +16,8 @@ from unittest.mock import Mock
 import pytest
 import yaml
 
+from tests.harness.servers import trioetcd_command
+from trioetcd.cli.member.config_listing import write_configuration
 from trioetcd.cli.member.local_cluster import configure
 from trioetcd.config import ConfigError
 from trioetcd.config.build import member_config
@@ -428,3 +432,36 @@ def test_a_copy_keeps_a_path_that_its_command_line_repeats(flag):
         with ExitStack() as reserved:
             configure(1, folder, flags, reserved)
     assert (load(folder)[flag], load(folder)["data-dir"]) == (flags[flag], str(folder / "m1"))
+
+
+@pytest.mark.parametrize("transfer", [shutil.copytree, shutil.move])
+@pytest.mark.parametrize("has_location", [True, False])
+def test_a_member_of_a_copy_that_starts_from_its_file_uses_the_copy(capsys, transfer, has_location):
+    original, copy = created(), Path("copy").absolute()
+    transfer(original, copy)
+    if not has_location:
+        forget(copy)
+    assert write_configuration({"config-file": "copy/m1.yaml"}, {}) == 0
+    shown = yaml.safe_load(capsys.readouterr().out)
+    assert shown["data-dir"] == str(copy / "m1")
+    assert str(copy / "m1.log") in shown["log-outputs"]
+
+
+def test_a_members_file_without_its_folder_keeps_its_paths(capsys):
+    original = created()
+    shutil.copy(original / "m1.yaml", ".")
+    assert write_configuration({"config-file": "m1.yaml"}, {}) == 0
+    assert yaml.safe_load(capsys.readouterr().out)["data-dir"] == str(original / "m1")
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_serving_a_copy_leaves_the_original_unchanged():
+    start("original")
+    shutil.copytree("original", "copy")
+    with subprocess.Popen([*trioetcd_command(), "--config-file=copy/m1.yaml"]) as member:
+        while member.poll() is None and not (started := [*Path().glob("*/m1/member")]):
+            time.sleep(0.05)
+        member.kill()
+    assert started == [Path("copy/m1/member")]
+    assert not Path("original/m1.log").exists()

@@ -17,6 +17,10 @@ _MEMBERS: Final = "m[1-9].yaml"
 _STAGED: Final = ".trioetcd-staged"
 
 
+def is_member_file(file: Path) -> bool:
+    return file.match(_MEMBERS)
+
+
 def member_files(folder: Path) -> list[Path]:
     """Return the members' files, after finishing or discarding an interrupted creation."""
     found, left = file_checks.matching(folder, _MEMBERS), file_checks.matching(folder, _MEMBERS + _STAGED)

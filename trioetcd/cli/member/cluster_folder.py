@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 
 import click
 
-from trioetcd.cli.member.cluster_files import write_together
+from trioetcd.cli.member.cluster_files import is_member_file, write_together
 from trioetcd.cli.output_file import output_file
 from trioetcd.config import ConfigError
 from trioetcd.config.flag import Kind
@@ -75,6 +75,26 @@ def settle(folder: Path, files: Sequence[Path], *, given: Collection[str]) -> No
                 f"set data-dir to {usual.data_dir} in {file}",
                 err=True,
             )
+
+
+def read_relocated(file: Path) -> bytes:
+    """Read a configuration file. A member's file in a copied or moved folder gets the paths that `settle` would write.
+
+    Nothing is written, because the other members may be starting too. Raises `ConfigError` if data would be shared.
+    """
+    if not is_member_file(file) or not file_checks.is_file(file):
+        return file.read_bytes()
+    file = file.absolute()
+    if (recorded := _recorded(file.parent)) is None:
+        is_unsettled = _exists(Layout(file.with_suffix("")).member) and _is_generated(file, _read(file))
+    else:
+        is_unsettled = not _is_same(recorded, file.parent)
+    return _corrected(file, recorded, ()) if is_unsettled else file.read_bytes()
+
+
+def _is_generated(file: Path, stored: Settings) -> bool:
+    data = _layout(stored).data_dir.absolute()
+    return (data.name, stored.text("log-outputs")) == (file.stem, f"{data}.log")
 
 
 def _record(folder: Path) -> None:
@@ -135,8 +155,8 @@ def _former_locations(file: Path, stored: Settings, recorded: Path | None) -> It
         if is_original or (has_moved_here and not has_run_here):
             yield parent
     # Both paths are as they were generated, so a folder without data has moved too.
-    is_generated = (data.name, stored.text("log-outputs")) == (file.stem, f"{data}.log")
-    if is_generated and not (recorded and has_run_here) and (_exists(data.parent / file.name) or not _exists(data)):
+    is_recorded_here = recorded is not None and has_run_here
+    if _is_generated(file, stored) and not is_recorded_here and (_exists(data.parent / file.name) or not _exists(data)):
         yield data.parent
 
 

@@ -10,7 +10,7 @@ from typing import Final
 
 import click
 
-from trioetcd.cli.member.image_volumes import with_mounted_volume
+from trioetcd.cli.member.settings import member_settings
 from trioetcd.config import ConfigError, StartRefused
 from trioetcd.config.build import member_config
 from trioetcd.config.client_limits import parse_limits, read_limits_file
@@ -19,7 +19,7 @@ from trioetcd.config.flags import SECTIONS
 from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.root_password import FLAG as ROOT_PASSWORD_FLAG
 from trioetcd.config.root_password import explain_ignored
-from trioetcd.config.sources import Settings, look_up
+from trioetcd.config.sources import Settings
 from trioetcd.production.first_start import has_log
 
 _PLAIN: Final = re.compile(r"(?!(null|Null|NULL)$)[A-Za-z0-9/._][A-Za-z0-9/._:=+-]*(?<!:)")
@@ -30,7 +30,7 @@ _CHECKPOINT_FLAG: Final = "experimental-enable-lease-checkpoint"
 
 def write_configuration(flags: Mapping[str, str], environment: Mapping[str, str]) -> int:
     """Print the configuration, warnings and errors, and return the exit code."""
-    settings = with_mounted_volume(look_up(flags, environment), environment)
+    settings = member_settings(flags, environment)
     warnings, problems = settings.warnings, tuple[str, ...]()
     if settings.ignored_root_variable:
         warnings += (explain_ignored(settings.ignored_root_variable),)

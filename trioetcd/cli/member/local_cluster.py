@@ -4,7 +4,7 @@ FOLDER/m1.yaml      the configuration, also usable with `trioetcd serve --config
 FOLDER/m1.log       the log
 FOLDER/m1/          the data directory
 
-`cluster_folder.py` corrects the paths in the configuration when a copied or moved folder is run.
+`cluster_folder.py` corrects the paths in the configuration of a copied or moved folder.
 """
 
 from __future__ import annotations
