@@ -26,7 +26,7 @@ def chosen(
     environment = image_variables() | (variables or {})
     settings = look_up(flags or {}, environment, read=lambda _: file)
     seams = {"read": lambda _: table.encode(), "exists": lambda path: str(path) in files}
-    seams["is_writable"] = lambda _: True
+    seams |= {"is_writable": lambda _: True, "names_in": lambda _: ["certificates"]}
     return with_mounted_volume(settings, environment, **seams | more)
 
 
@@ -57,7 +57,7 @@ def test_a_mount_for_another_image_gets_the_data(mounts: list[str], expected: st
     assert (directory(settings), settings.warnings) == (expected, ())
 
 
-@pytest.mark.parametrize("seams", [{}, {"exists": denied}], ids=["empty", "unreadable"])
+@pytest.mark.parametrize("seams", [{}, {"exists": denied}], ids=["other files", "unreadable"])
 @pytest.mark.parametrize("mount", ["/bitnami", "/var/lib/etcd"])
 def test_a_general_mount_without_the_directory_only_causes_a_warning(mount: str, seams: dict) -> None:
     """It may be read-only, or hold certificates or the WAL, and the image of 1.0.0 runs beside it."""
@@ -67,8 +67,42 @@ def test_a_general_mount_without_the_directory_only_causes_a_warning(mount: str,
     assert f"the mount at {mount} is not used" in warning
 
 
-def test_a_general_mount_without_the_directory_does_not_compete() -> None:
-    assert directory(chosen("/var/lib/etcd", BITNAMI)) == BITNAMI
+EMPTY = {"names_in": lambda _: ["lost+found"]}
+
+
+@pytest.mark.parametrize("seams", [{}, EMPTY])
+def test_a_general_mount_without_the_directory_does_not_compete(seams: dict) -> None:
+    assert directory(chosen("/var/lib/etcd", BITNAMI, **seams)) == BITNAMI
+
+
+@pytest.mark.parametrize(
+    ("mount", "expected"), [("/bitnami", BITNAMI), ("/var/lib/etcd", "/var/lib/etcd/default.etcd")]
+)
+def test_an_empty_general_mount_gets_a_new_store(mount: str, expected: str) -> None:
+    settings = chosen(mount, **EMPTY)
+    assert (directory(settings), settings.warnings) == (expected, ())
+
+
+@pytest.mark.parametrize("seams", [EMPTY, {"names_in": denied}], ids=["empty", "private"])
+def test_a_new_store_is_refused_beside_a_general_mount_that_belongs_to_root(seams: dict) -> None:
+    seams = seams | {"is_writable": lambda path: str(path) != "/bitnami"}
+    with pytest.raises(ConfigError, match=f"cannot write to the mount at /bitnami.*chown.*ETCD_DATA_DIR.* {DEFAULT}"):
+        directory(chosen("/bitnami", **seams))
+    assert directory(chosen("/bitnami", variables={"ETCD_DATA_DIR": DEFAULT}, **seams)) == DEFAULT
+    assert directory(chosen("/bitnami", files=[f"{DEFAULT}/member"], **seams)) == DEFAULT
+
+
+def test_an_empty_general_mount_yields_to_data_to_the_wal_and_to_the_users_volume(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for source in ({}, WITH_FILE):
+        assert directory(chosen("/bitnami", files=[f"{DEFAULT}/member"], **source, **EMPTY)) == DEFAULT
+    assert directory(chosen("/bitnami", flags={"wal-dir": "/bitnami/wal"}, **EMPTY)) == DEFAULT
+    assert directory(chosen("/bitnami", str(tmp_path), **WITH_FILE, **EMPTY)) == "default.trioetcd"
+
+
+def test_two_empty_general_mounts_are_refused() -> None:
+    with pytest.raises(ConfigError, match="could each be meant for the data"):
+        directory(chosen("/bitnami", "/var/lib/etcd", **EMPTY))
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -49,6 +50,16 @@ def test_a_volume_that_etcd_wrote_keeps_its_keys_and_gets_the_new_ones(tmp_path:
     assert '"data-dir-source":"the mount at /var/lib/etcd"' in member.log_path.read_text()
     with running(member):
         assert everything(member)[1].keys() == {"old", "new"}
+
+
+def test_a_new_empty_volume_keeps_the_keys_when_the_container_is_replaced(tmp_path: Path) -> None:
+    member = in_container(lone_member("trioetcd", tmp_path), trioetcd_command())
+    with running(member):
+        put(member, "new", "1")
+    shutil.rmtree(tmp_path / "trioetcd")  # the container's anonymous volume
+    (tmp_path / "trioetcd").mkdir()
+    with running(member):
+        assert everything(member)[1].keys() == {"new"}
 
 
 def test_a_volume_with_a_member_of_an_etcd_cluster_is_refused(tmp_path: Path) -> None:
