@@ -156,6 +156,7 @@ async def test_an_http2_protocol_error_closes_the_connection_with_goaway(tcp: bo
 @pytest.mark.slow
 async def test_the_server_stops_reading_requests_from_a_client_that_reads_no_responses(tcp: bool, monkeypatch) -> None:
     """The network's buffers can hold all of the requests, so the client's sends do not have to block."""
+    monkeypatch.setattr("trioetcd.frontend.grpc.output._OVERTAKEN_BYTES_MAX", 0)  # it is read for renewals until then
     member, readers, receive = FakeMember(), [], GrpcSession.data_received
     monkeypatch.setattr(GrpcSession, "data_received", lambda self, data: readers.append(self) or receive(self, data))
     async with serving(member, tcp=tcp) as server, await server.dial() as stream:

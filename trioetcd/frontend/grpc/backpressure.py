@@ -27,6 +27,8 @@ _OUTGOING_BYTES_MAX: Final = 1 << 20
 """New requests are postponed while this much output is queued, so that a burst of large reads cannot starve other
 connections.
 """
+_PASSED_MAX: Final = 4096
+"""The open calls that have passed postponed ones. Further urgent calls are postponed too."""
 _POSTPONED_PER_TURN: Final = 32
 _UPLOADS_MAX: Final = 16
 """The number of large requests per connection that receive flow-control credit at a time. Clients interleave their
@@ -52,6 +54,7 @@ class Backpressure:
         self.postponed: Final[deque[Callable[[], None]]] = deque()
         self.postponed_bytes = 0
         self.capacity: trio.Event | None = None  # present while a large response is waiting
+        self._passed: set[int] = set()  # stream IDs, including closed ones
         self._is_catching_up = False  # a task is serving postponed requests
 
     @property
@@ -62,13 +65,27 @@ class Backpressure:
     @property
     def has_capacity(self) -> bool:
         """True if the output limits allow another response."""
-        if self._connection.outgoing_bytes > _OUTGOING_BYTES_MAX:
+        if self._connection.outgoing_bytes > _OUTGOING_BYTES_MAX or self._output.overtaking is not None:
             return False
         unread = self.unread_bytes
         if not unread:
             return True
         streams = len(self._connection.streams) - len(self.postponed)  # their responses may be tiny
         return unread + streams * _STREAM_BYTES <= UNREAD_BYTES_MAX and not self._memory.is_memory_short
+
+    @property
+    def may_read_on(self) -> bool:
+        """True if a blocked connection is read for its urgent calls. That must not get the others refused."""
+        return self._output.takes_urgent and self.postponed_bytes < _POSTPONED_BYTES_MAX // 2
+
+    def lets_pass(self, stream: Stream) -> bool:
+        """Return whether an urgent request may start although the others are postponed."""
+        if len(self._passed) >= _PASSED_MAX:
+            self._passed &= self._connection.streams.keys()
+            if len(self._passed) >= _PASSED_MAX:
+                return False
+        self._passed.add(stream.id)
+        return True
 
     @cached_property
     def large_responses(self) -> trio.Lock:

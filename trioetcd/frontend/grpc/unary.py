@@ -22,7 +22,7 @@ from trioetcd.frontend.grpc.call_tasks import TaskCall
 from trioetcd.frontend.grpc.framing import frame_message, prefix
 from trioetcd.frontend.grpc.message_method import MessageMethod
 from trioetcd.frontend.grpc.metadata import timeout_seconds
-from trioetcd.frontend.grpc.session import GrpcSession
+from trioetcd.frontend.grpc.session import URGENT_PATHS, GrpcSession
 from trioetcd.frontend.grpc.status import HEAD, OK, internal
 from trioetcd.frontend.large_requests import decode_large
 from trioetcd.frontend.member import Services
@@ -52,6 +52,7 @@ class UnaryMethod(MessageMethod):
         super().__init__(message_bytes_max(max_request_bytes))
         self.rpc = UnaryRpc(rpc=rpc, services=services, calls=calls)
         self._request_class = rpc.request
+        self._call_class = _UrgentCall if rpc.grpc_path.encode() in URGENT_PATHS else _GrpcCall
 
     def serve(self, session: GrpcSession, stream: Stream, context: CallContext, data: bytes) -> None:
         try:
@@ -68,7 +69,7 @@ class UnaryMethod(MessageMethod):
             return
         size = len(data)
         self.rpc.calls.received_bytes += size
-        call = _GrpcCall(self.rpc, message, context, session, stream)
+        call = self._call_class(self.rpc, message, context, session, stream)
         call.start(size)
         if call.is_waiting:  # false if the result was available immediately
             stream.owner = call
@@ -132,6 +133,7 @@ async def _respond_any(
     rpc: UnaryRpc, session: GrpcSession, stream: Stream, response: object, call: TaskCall, client: Client
 ) -> None:
     if not is_sliced(response):
+        session.expedite(stream)
         _respond(rpc, session, stream, response, client)
         return
     try:
@@ -244,3 +246,15 @@ class _GrpcCall(UnaryCall, StreamOwner):
         if self._stream.owner is self:  # false if the result arrived during the first step
             self._stream.owner = None
             self._session.inline_calls.count -= 1
+
+
+class _UrgentCall(_GrpcCall):
+    """A call whose small response is never postponed."""
+
+    __slots__ = ()
+
+    wake = UnaryCall.wake
+
+    def respond(self, response: object) -> None:
+        self._session.expedite(self._stream)
+        _GrpcCall.respond(self, response)

@@ -61,6 +61,7 @@ class Stream:
     unsent: deque[memoryview | Parts] | None = None
     unsent_bytes: int = 0
     trailers: Block | None = None
+    is_urgent: bool = False  # set by `Responses.prefer`
 
     def __init__(self, stream_id: int, head: RequestHeaders, varying: bytes | None, batch: int) -> None:
         self.id = stream_id
