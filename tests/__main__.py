@@ -19,6 +19,7 @@ RUNNERS = {
     "standby-mistakes": ("tests.standby.mistakes", "an operator's mistakes with standbys"),
     "standby-sequences": ("tests.standby.sequences", "every sequence of up to three standby commands"),
     "backup-mistakes": ("tests.backup.mistakes", "an operator's mistakes with backups"),
+    "lost-writes": ("tests.simulation.lost_writes", "restores and forces, beside a backup and a standby"),
     "answers": ("tests.client.answers", "each request of each client operation, disturbed in every way"),
     "command-answers": ("tests.cli.answers", "the same for each command"),
     "python": ("tests.pythons", "`make test` on another version of Python"),

@@ -71,7 +71,7 @@ def test_the_check_command_accepts_an_intact_data_dir_without_modifying_it(membe
     assert log.startswith("ok      log       member ")
     assert "entries up to 6 of term 1, committed 5" in log
     assert database.startswith("ok      database")
-    assert "revision 2, applied up to entry 4" in database
+    assert "revision 1000000002, applied up to entry 4" in database
     assert files_of(members[1]) == before
 
 
@@ -143,7 +143,7 @@ def test_exporting_a_stopped_member_includes_unapplied_wal_entries(members: list
     assert run("utl", "export", members[1], tmp_path / "etcd.snap").exit_code == 0
     result = run("utl", "import", tmp_path / "etcd.snap", "--data-dir", tmp_path / "again")
     assert result.exit_code == 0, result.output
-    assert "revision 4, applied" in run("check", tmp_path / "again").output
+    assert "revision 1000000004, applied" in run("check", tmp_path / "again").output
     assert "already exists" in run("utl", "export", members[1], tmp_path / "etcd.snap").output
 
 

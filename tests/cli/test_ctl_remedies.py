@@ -162,7 +162,6 @@ def test_several_damaged_directories_are_salvaged_and_restored_as_suggested(lagg
     outputs = {name: run(f"utl export --salvage {name} {name}.snap").stdout for name in ("m1", "m2")}
     revisions = {name: int(re.findall(r"at revision (\d+)", output)[0]) for name, output in outputs.items()}
     assert revisions["m1"] < revisions["m2"] <= KEYS
-    (flags,) = re.findall("Restore it with (.*), so that their revisions are not reused", outputs["m2"])
-    assert run(f"utl snapshot restore m2.snap --data-dir restored {flags}").exit_code == 0
+    assert run("utl snapshot restore m2.snap --data-dir restored").exit_code == 0
     restored = json.loads(succeeds("utl hashkv restored -w json"))
-    assert restored["hashRevision"] == restored["compactRevision"] > KEYS + 1
+    assert restored["hashRevision"] == revisions["m2"] + 1_000_000_000

@@ -232,7 +232,7 @@ def test_a_damaged_snapshot_is_replaced_or_accepted(file, tmp_path, damage, reme
     restore = ("utl", "snapshot", "restore", "--data-dir", tmp_path / "data")
     assert remedy in run(*restore, damaged)
     run(*restore, damaged, remedy) if remedy.startswith("--") else run(*restore, file)
-    assert "revision 2," in run("check", tmp_path / "data")
+    assert "revision 1000000002," in run("check", tmp_path / "data")
 
 
 @pytest.mark.parametrize("exists", [False, True], ids=["new", "empty"])
@@ -241,7 +241,7 @@ def test_restoring_to_another_directory(file, tmp_path, exists):
     if exists:
         (tmp_path / "data").mkdir()
     run("utl", "snapshot", "restore", file, "--data-dir", tmp_path / "data")
-    assert "revision 2," in run("check", tmp_path / "data")
+    assert "revision 1000000002," in run("check", tmp_path / "data")
 
 
 def test_removing_a_directory_that_blocks_a_snapshot_transfer(tmp_path):
@@ -258,7 +258,7 @@ def test_installing_leveldb(file, tmp_path):
     with patch.object(binding, "plyvel", None):
         assert "build the plyvel package" in run("utl", "snapshot", "restore", file, "--data-dir", tmp_path / "data")
     run("utl", "snapshot", "restore", file, "--data-dir", tmp_path / "data")
-    assert "revision 2," in run("check", tmp_path / "data")
+    assert "revision 1000000002," in run("check", tmp_path / "data")
 
 
 @pytest.mark.slow
@@ -303,4 +303,4 @@ def test_making_the_database_readable(file, tmp_path):
     run("utl", "snapshot", "restore", file, "--data-dir", tmp_path / "data")
     with patch("shutil.copyfile", side_effect=PermissionError(errno.EACCES, "Permission denied")):
         assert "Check that this user can read the database" in run("check", tmp_path / "data")
-    assert "revision 2," in run("check", tmp_path / "data")
+    assert "revision 1000000002," in run("check", tmp_path / "data")

@@ -65,11 +65,16 @@ def restore_member(member, snapshot, **options):
 
 
 def restore_pairs(member, pairs, config, *, bump=0, release=None, is_etcdutl=False):
-    """With `is_etcdutl`, leave what a member makes of a directory that `etcdutl` restored: its log starts in term 1."""
+    """With `is_etcdutl`, leave what a member makes of a directory that `etcdutl` restored: its log starts in term 1.
+
+    A `bump` of None leaves a gap, as the plain command does.
+    """
     module, config = module_of(release, "node.startup.restore"), config_for(release, config)
 
     def replay(machine):
-        if bump:
+        if bump is None:
+            machine.store.leave_gap()
+        elif bump:
             machine.store.skip_revisions(bump)
         if is_etcdutl:
             machine.applied = machine.applied._replace(index=len(config.initial_cluster), term=1)

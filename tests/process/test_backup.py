@@ -32,8 +32,8 @@ def test_restoring_a_snapshot_keeps_keys_and_leases_and_assigns_a_new_member_id(
     subprocess.run([*command, *flags, peer_url], check=True, capture_output=True)
     with running(new):
         del keys["later"]
-        assert everything(new) == (revision - 1, keys)
+        assert everything(new) == (revision - 1 + 1_000_000_000, keys)
         assert call(new, "/v3/lease/leases", {})["leases"] == [{"ID": "77"}]
-        assert put(new, "k", "v") == revision
+        assert put(new, "k", "v") == revision + 1_000_000_000
         [member] = call(new, "/v3/cluster/member/list", {})["members"]
         assert member["ID"] != members[0]["ID"]

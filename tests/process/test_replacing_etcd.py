@@ -240,7 +240,7 @@ def test_converting_a_data_dir_from_a_multi_member_cluster_requires_force_new_cl
     assert not (member.data_dir / "proxy").exists()
     member.command = [*member.command, "--force-new-cluster"]
     with running(member):
-        assert put(member, "b", "1") == 3
+        assert put(member, "b", "1") == 1_000_000_003  # the other member may have had more writes
 
 
 @pytest.mark.slow

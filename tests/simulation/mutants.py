@@ -34,6 +34,7 @@ TESTS = {
     "simulation": ("tests.simulation", "--no-reduce"),
     "standby": ("tests.standby.simulation",),
     "backup": ("tests.backup.simulation",),
+    "lost-writes": ("tests.simulation.lost_writes",),
     "storage": ("tests.storage.model",),
     **{
         name: ("tests.storage.model", "--focus", *name.split("+"))
@@ -52,6 +53,7 @@ SEEDS = {
     **dict.fromkeys(("simulation", *FOCI), 100),
     "standby": 25,
     "backup": 60,
+    "lost-writes": 300,
     **{name: 250 for name, (module, *_) in TESTS.items() if module == "tests.storage.model"},
     "buffer": 700,
     "machine": 100,

@@ -23,7 +23,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.scheduling.slicing import UNLIMITED, SliceBudget, Slices, Unfinished, run_to_completion
 from trioetcd.storage.leases import Leases
-from trioetcd.storage.mvcc.checks import KeySpans, keys_compared, tests_existence
+from trioetcd.storage.mvcc.checks import KeySpans, check_gaps, keys_compared, tests_existence
 from trioetcd.storage.mvcc.reader import Reader, start_read
 from trioetcd.storage.mvcc.records import decode_record
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, changes_between
@@ -140,6 +140,8 @@ def _read_txn(store: Versions, request: m.TxnRequest, budget: SliceBudget) -> Sl
     store.counts.ranges += ranges
     ops = request.success if succeeded else request.failure
     _check_revisions(store, ops, revision)
+    if store.gaps:
+        check_gaps(store, ops)
     store.counts.ranges += len(ops)
     if ranges + len(ops) > 1:
         store.counts.txns += 1
