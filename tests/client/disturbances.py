@@ -205,7 +205,7 @@ class Relay:
         await request.forward()
 
 
-class _Reader:
+class Reader:
     def __init__(self, stream):
         self._stream, self._buffer = stream, b""
 
@@ -247,7 +247,7 @@ class _Wire:
         self._delayed = {}
 
     async def run(self):
-        reader = _Reader(self._client)
+        reader = Reader(self._client)
         async with trio.open_nursery() as self._nursery:
             with suppress(*CLOSED):
                 is_grpc = await reader.peek(3) == f.PREFACE[:3]
@@ -287,7 +287,7 @@ class _Wire:
                 await self.to_member(frame)
 
     async def _respond(self, is_grpc):
-        reader = _Reader(self._member)
+        reader = Reader(self._member)
         with suppress(*CLOSED):
             while True:
                 if is_grpc:

@@ -22,7 +22,7 @@ EARLIER = json.loads(RECORD.read_text())
 FROZEN = ("frozen", "relapse", "mute", "proxy", "blackhole")
 
 EXCEPTIONS = {
-    (2, r"json rotate overload (ok calls stale|limit calls token|limit calls stale|limit pooled open)"): (
+    (2, r"json rotate overload (ok pooled open|limit calls open|limit calls stale|limit pooled open)"): (
         "Other dials take the balancer's turns, so three new connections miss the member of a JSON watch."
     ),
     (3, r"grpc again (frozen|relapse|mute|proxy) ok calls open"): (
@@ -45,8 +45,11 @@ WORSE = {
     r"grpc again frozen ok calls open": "A head start and a dial that times out exceed the second call's deadline.",
     r"grpc single blackhole limit calls \w+": "0.7.0 lost the lease. Refused calls fail sooner, so more are made.",
     r"(grpc|json) single slowdisk limit calls open": "No write can succeed, and one that is refused fails sooner.",
-    r"json single overload (refused|hangup|403|limit) pooled open": (
+    r"json single overload (refused|hangup|limit) pooled open": (
         "Every write times out, which closes its connection. Once the pool is used up, reads need new ones too."
+    ),
+    r"json rotate (overload limit calls (open|stale)|relapse ok calls open)": (
+        "The checks of the watch take some of the balancer's turns, so other calls reach the member at fault."
     ),
     r"json three blackhole ok idle \w+": (
         "A stalled renewal used to move every watch. Now a JSON watch stays, because its member is healthy."

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import lockstep_stream_pair
 
-from tests.client.fake_cluster import Call, FakeCluster, cluster_of
+from tests.client.fake_cluster import Call, FakeCluster, Handler, cluster_of
 from tests.client.watch_responses import batch, created, event, revisions_of
 from trioetcd import client as etcd
 from trioetcd.api import json_codec
@@ -99,7 +99,15 @@ async def test_a_large_write_to_a_frozen_member_still_fails(autojump_clock: trio
             await client.put("k", bytes(1_000_000))
 
 
+def passing_probes(handle: Handler) -> Handler:
+    async def serve(call: Call) -> None:
+        await (call.answer(m.MemberListResponse()) if call.path == "/v3/cluster/member/list" else handle(call))
+
+    return serve
+
+
 async def test_a_watch_fails_over_from_an_unresponsive_server(autojump_clock: trio.testing.MockClock) -> None:
+    @passing_probes
     async def handle(call: Call) -> None:
         await call.begin()
         await call.tell(created(2))
@@ -194,6 +202,7 @@ async def test_watch_responses_split_across_chunks_are_reassembled() -> None:
 async def test_cancelling_a_watch_read_loses_no_event_and_keeps_the_connection(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
+    @passing_probes
     async def handle(call: Call) -> None:
         watches.append(await call.begin())
         await call.tell(created(1))

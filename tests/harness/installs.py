@@ -20,6 +20,7 @@ CONDA_PACKAGES = {
     "kube-controller-manager": "kubernetes-server=1.34.3",
     "kubeadm": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
+    "traefik": "traefik=3.7.1",
     "weed": "seaweedfs=4.18",
 }
 INSTALL_SECONDS_MAX = 300

@@ -170,3 +170,7 @@ class _StrippedStream:
         for response in backlog:
             self._namespace.strip(response)
         return backlog
+
+    @property
+    def stalled_since(self) -> float | None:
+        return self._messages.stalled_since

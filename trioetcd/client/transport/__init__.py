@@ -2,7 +2,7 @@
 
 `channel.py` chooses an endpoint and repeats a failed call if that is safe, which `failures.py` decides. Read those two
 first. Each endpoint has a `Link`, which speaks gRPC or, where that is unavailable, JSON. `trial.py` decides when a
-connection that has gone quiet should be left.
+connection that has gone quiet should be left, and `watch_checks.py` notices watches that have stalled.
 
 This module defines the interface and the errors that both protocols share.
 """
@@ -33,6 +33,11 @@ class Messages(Protocol):
         It lets a watch catch up in one step. A stream that keeps no such queue returns nothing.
         """
         return []
+
+    @property
+    def stalled_since(self) -> float | None:
+        """For a watch that has stalled, the time at which it last passed a check. Any thread may read it."""
+        return None
 
 
 class Connection(Protocol):

@@ -6,6 +6,7 @@ failed, and a trial (see `trial`) probes a connection to one of them.
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
@@ -13,12 +14,13 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from trioetcd.client.blocks import Tasks
+from trioetcd.client.errors import EtcdError
 from trioetcd.client.transport import BROKEN, CannotConnect, Messages, ServerGone, ServerSilent, Unresponsive
 from trioetcd.client.transport.contact import Contact
 from trioetcd.client.transport.dialer import CANNOT_CONNECT, MAYBE_REJECTED, Dialer, reason_of
-from trioetcd.client.transport.failures import is_final
+from trioetcd.client.transport.failures import blames_endpoint, is_final
 from trioetcd.client.transport.methods import Method
-from trioetcd.client.transport.probe import member_of
+from trioetcd.client.transport.probe import Send, member_of
 from trioetcd.client.transport.silence import SilenceWatch, transfer_seconds
 from trioetcd.client.transport.trial import Follower
 
@@ -29,6 +31,10 @@ IDLE_SECONDS_MAX: Final = 60.0
 """The maximum idle time of a pooled connection. Some servers and proxies close idle connections after 60 s."""
 _LEND_SECONDS: Final = 0.1
 """How long a call waits for a probe that has taken the last idle connection to a member. Others may not work."""
+_QUIET_SECONDS: Final = 10.0
+"""After this long without a call, the checks of watches may use the pool, which saves them a handshake."""
+_KEPT_MAX: Final = 8
+"""Checks of watches do not grow the pool beyond this. Behind some balancers, each one needs a new connection."""
 
 
 class JsonPool:
@@ -41,6 +47,7 @@ class JsonPool:
         self._idle: list[JsonConnection] = []  # the last one is used first
         self._calling: set[JsonConnection] = set()
         self._streaming: set[JsonConnection] = set()
+        self._called_at = self._served_at = -math.inf
         self._generation = 0
         self._failed: set[int] = set()  # the members of the calls that have failed since the latest probe
         self._has_failed = False
@@ -119,7 +126,7 @@ class JsonPool:
         try:
             return await self._call_on(connection, method, request, token)
         except (trio.Cancelled, ServerSilent):  # no write may be sent on the member's other connections either
-            await self._discard_idle(connection.member_id)
+            await self.avoid_member(connection.member_id)
             raise
         finally:
             probed.set()
@@ -138,15 +145,70 @@ class JsonPool:
         for connection in unwanted:
             await connection.discard()
 
+    # -- as the route of watches
+
+    is_replaced = False
+
+    @asynccontextmanager
+    async def open_check(self, member_id: int) -> AsyncIterator[Send]:
+        """While calls need the pool, use a separate connection. Otherwise, keep one that leads to this member."""
+
+        def may_lead_there(connection: JsonConnection) -> bool:
+            return not member_id or connection.member_id in (0, member_id)
+
+        connection = idle = await self._take_idle(may_lead_there) if self._is_quiet else None
+        has_responded = False
+
+        async def send(method: Method, request: object, token: str | None) -> Any:
+            nonlocal connection, has_responded
+            if connection is None or not connection.reusable:
+                if connection is not None:
+                    await connection.discard()
+                connection = await self._open()
+            try:
+                response = await connection.call(method, request, token)
+            except EtcdError as error:
+                is_from_proxy = blames_endpoint(error) and not error.message.startswith("etcdserver:")
+                if is_from_proxy and trio.current_time() - self._served_at < _QUIET_SECONDS:
+                    raise CannotConnect(error.message) from error  # it fails only new connections
+                raise
+            connection.member_id, has_responded = member_of(response), True
+            return response
+
+        try:
+            yield send
+        finally:
+            if connection is not None:
+                is_useful = has_responded and may_lead_there(connection) and len(self._idle) < _KEPT_MAX
+                is_wanted = connection is idle or (is_useful and self._is_quiet)
+                await (self._put_back(connection) if is_wanted else connection.discard())
+
+    @property
+    def _is_quiet(self) -> bool:
+        return not self._calling and trio.current_time() - self._called_at > _QUIET_SECONDS
+
+    async def avoid_member(self, member_id: int) -> None:
+        unwanted = [connection for connection in self._idle if connection.member_id == member_id]
+        self._idle = [connection for connection in self._idle if connection not in unwanted]
+        for connection in unwanted:
+            await connection.discard()
+
+    def measure_progress(self) -> Callable[[], bool]:
+        return lambda: self._transfer_seconds() > 0
+
+    def _transfer_seconds(self) -> float:
+        return transfer_seconds(sum(one.transfer_bytes for one in self._calling | self._streaming))
+
     # -- connections
 
     async def _call_on(self, connection: JsonConnection, method: Method, request: object, token: str | None) -> Any:
         is_last_resort = False
         self._calling.add(connection)
+        self._called_at = trio.current_time()
         try:
             with self.silence.wait():
                 response = await connection.call(method, request, token)
-            connection.member_id = member_of(response)
+            connection.member_id, self._served_at = member_of(response), trio.current_time()
             return response
         except BaseException as error:
             has_failed = isinstance(error, trio.Cancelled) or not is_final(error)
@@ -159,10 +221,10 @@ class JsonPool:
             self._calling.remove(connection)
             await self._put_back(connection, is_last_resort=is_last_resort)
 
-    async def _take_idle(self) -> JsonConnection | None:
+    async def _take_idle(self, is_suitable: Callable[[JsonConnection], bool] | None = None) -> JsonConnection | None:
         """Return a reusable connection, closing any stale ones."""
-        while self._idle:
-            connection = self._idle.pop()
+        while (connection := next(filter(is_suitable, reversed(self._idle)), None)) is not None:
+            self._idle.remove(connection)
             if trio.current_time() - connection.since < IDLE_SECONDS_MAX and connection.reusable:
                 return connection
             await connection.discard()
@@ -172,12 +234,6 @@ class JsonPool:
         if connection.generation == self._generation and connection.reusable and not self._is_closed:
             self._idle.insert(0 if is_last_resort else len(self._idle), connection)
         else:
-            await connection.discard()
-
-    async def _discard_idle(self, member_id: int) -> None:
-        unwanted = [connection for connection in self._idle if connection.member_id == member_id]
-        self._idle = [connection for connection in self._idle if connection not in unwanted]
-        for connection in unwanted:
             await connection.discard()
 
     async def _dial(self, *, must_greet: bool = False, extra_seconds: float = 0) -> JsonConnection:
@@ -249,7 +305,7 @@ class JsonPool:
         On a slow link, the greeting waits behind the large requests and responses of the other connections.
         """
         self.has_responded = False
-        extra_seconds = transfer_seconds(sum(one.transfer_bytes for one in self._calling | self._streaming))
+        extra_seconds = self._transfer_seconds()
         idle = await self._take_idle()
         try:
             greeted = idle and await self._greet(idle, extra_seconds)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
+
+import trio
 
 from trioetcd.client.transport import Messages, Untouched
 from trioetcd.client.transport.contact import Contact
+from trioetcd.client.transport.grpc_watches import OneWatch, OpenMessages, SharedWatches
 from trioetcd.client.transport.probe import member_of
 from trioetcd.client.transport.silence import Expectation, SilenceWatch
 from trioetcd.client.transport.trial import Follower
-
-if TYPE_CHECKING:
-    from trioetcd.client.transport.grpc_watches import OneWatch, OpenMessages
 
 
 class LinkStream(Messages):
@@ -24,6 +24,23 @@ class LinkStream(Messages):
         self._expectation: Expectation | None = None
         self.follower: Follower | None = None
         """Set for a watch."""
+        self.member_id: int | None = None
+        """The member of a watch: None before its first response, and 0 if the server does not name it."""
+        self.is_stalled = False
+        self._confirmed_at = trio.current_time()
+
+    @property
+    def stalled_since(self) -> float | None:
+        return self._confirmed_at if self.is_stalled else None
+
+    @property
+    def shared(self) -> SharedWatches | None:
+        """The gRPC stream that carries a watch."""
+        return self._messages.stream if isinstance(self._messages, OneWatch) else None
+
+    def confirm(self, time: float) -> None:
+        """Record that the watch's member was serving at that time."""
+        self.is_stalled, self._confirmed_at = False, time
 
     async def receive(self) -> Any:
         if self._silence is None:
@@ -37,12 +54,22 @@ class LinkStream(Messages):
                 self.follower.member_id = member_of(message)
         if message is not None:
             self._contact.served()
+            if self.follower is not None and not self.member_id:
+                self.member_id = member_of(message)
+            if self.is_stalled and message.events:
+                self.confirm(trio.current_time())
         return message
 
-    def leave(self) -> None:
-        """Make a watch raise `Untouched` instead of waiting, so that it resumes on another connection."""
+    def leave(self, *, with_siblings: bool = False) -> None:
+        """Make a watch raise `Untouched` instead of waiting, so that it resumes elsewhere.
+
+        On the same gRPC connection, it would join the same stream again unless its siblings there leave too.
+        """
         error = Untouched("the client has left this connection, because its member did not respond to a call")
-        if self._silence is None:
+        if with_siblings and (shared := self.shared) is not None:
+            if not shared.is_over:
+                shared.leave(error)
+        elif self._silence is None:
             cast("OneWatch", self._messages).end(error)
         else:
             self._expectation = self._expectation or self._silence.expect()
