@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner
 
+from tests.harness.wire import Connection
 from trioetcd.cli import main
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.testing.server import MemoryServer
@@ -31,7 +32,7 @@ class Clusters:
 
 @pytest.fixture
 def clusters() -> Iterator[Clusters]:
-    with MemoryServer() as source, MemoryServer(2) as standby:  # the size changes the cluster ID
+    with MemoryServer(enable_v2=True) as source, MemoryServer(2) as standby:  # the size changes the cluster ID
         with source.connect() as client:
             client.compact(client.put("k", "v").header.revision)
         clusters = Clusters(source, standby)
@@ -83,6 +84,14 @@ def test_the_former_source_becomes_a_standby_after_a_promotion(clusters: Cluster
     assert "This cluster is a standby" in back.run("rejoin SOURCE")
     with clusters.source.connect() as client:
         assert client.get("k", serializable=True).kvs
+
+
+@pytest.mark.slow
+def test_a_promotion_does_not_drop_v2_keys_silently(clusters: Clusters) -> None:
+    with Connection((clusters.source.host, clusters.source.port)) as connection:
+        assert connection.request("PUT", "/v2/keys/a?value=1").status == 201
+    (flag,) = re.findall(r"has v2 keys.* pass (--\S+)", clusters.run("promote SOURCE --fence-source", fails=True))
+    assert "Promoted" in clusters.run(f"promote SOURCE --fence-source {flag}")
 
 
 @pytest.mark.process
