@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
+import dns.asyncbackend
 import dns.flags
 import dns.message
 import dns.rcode
@@ -24,6 +25,7 @@ from trio.testing import MockClock
 from tests.cli.srv_records import DOMAIN, SRV, Nameserver, Query, config_of, nameserver, system_dns
 from tests.harness.namespaces import loopback_network
 from tests.harness.programs import program
+from tests.harness.servers import free_ports
 from trioetcd.cli.discovery import srv
 from trioetcd.config import StartRefused
 from trioetcd.config.discovery import SrvDiscovery
@@ -191,6 +193,18 @@ async def test_a_server_that_rejects_or_drops_edns_is_asked_without_it(
     only_second(lambda response: response.edns < 0 or (rcode is not None and fail(response, rcode)))(nameserver)
     config = ResolverConfig(servers=(("127.0.0.1", nameserver.port),), attempts=attempts)
     assert [record.port for record in await services_of(SRV, config)] == [2391]
+
+
+@pytest.mark.parametrize("default", [None, "asyncio"])
+async def test_a_lookup_neither_uses_nor_sets_the_programs_dns_backend(monkeypatch, default) -> None:
+    monkeypatch.setattr(
+        dns.asyncbackend, "_default_backend", backend := default and dns.asyncbackend.get_backend(default)
+    )
+    with Nameserver(port=free_ports(1)[0]) as server:
+        server.records[SRV] = [RECORD]
+        config = ResolverConfig(servers=(("127.0.0.1", server.port),), uses_tcp=True)
+        assert [record.port for record in await services_of(SRV, config)] == [2391]
+    assert dns.asyncbackend._default_backend is backend
 
 
 def test_servers_after_the_third_are_used() -> None:

@@ -9,8 +9,10 @@ import pytest
 import trio
 from trio.testing import check_one_way_stream
 
+from trioetcd.client.transport import endpoints
 from trioetcd.net.http11 import BodyTooLarge, ServerConnection
 from trioetcd.net.sockets import LeanSocketStream
+from trioetcd.net.sockets.stream import enable_keepalive
 
 
 async def open_pair() -> tuple[LeanSocketStream, trio.SocketStream]:
@@ -144,3 +146,13 @@ async def test_peek_waits_until_the_requested_number_of_bytes_has_arrived(autoju
         nursery.start_soon(send_rest)
         assert await ours.peek(4) == b"PRI "
         assert await ours.receive_some() == b"PRI *"
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="needs Linux's name for the option")
+@pytest.mark.parametrize(("enable", "seconds"), [(enable_keepalive, 15), (endpoints._keep_alive, 10)])
+def test_the_idle_time_of_keepalives_is_set_under_its_name_on_macos(monkeypatch, enable, seconds) -> None:
+    monkeypatch.setattr(socket, "TCP_KEEPALIVE", option := socket.TCP_KEEPIDLE, raising=False)
+    monkeypatch.delattr(socket, "TCP_KEEPIDLE")
+    with socket.socket() as sock:
+        enable(sock)
+        assert sock.getsockopt(socket.IPPROTO_TCP, option) == seconds

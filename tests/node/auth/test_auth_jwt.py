@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import encodebytes, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -46,6 +46,13 @@ RSA = rsa.generate_private_key(65537, 2048)
 P256, P384 = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP384R1())
 
 
+def on_unknown_curve(key: Any) -> bytes:
+    """Change the last byte of the identifier of P-256."""
+    der = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    body = encodebytes(der.replace(bytes.fromhex("2a8648ce3d030107"), bytes.fromhex("2a8648ce3d030106")))
+    return b"-----BEGIN PUBLIC KEY-----\n%b-----END PUBLIC KEY-----\n" % body
+
+
 def certificate(key: Any) -> bytes:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "tokens")])
     begins = datetime(2026, 1, 1, tzinfo=UTC)
@@ -62,6 +69,7 @@ FILES = {
     "rsa.crt": certificate(RSA),
     "other": pem(rsa.generate_private_key(65537, 2048)),
     "p256": pem(P256),
+    "unknown.pub": on_unknown_curve(P256),
     "p256.pub": public_pem(P256),
     "p384": pem(P384),
     "p521": pem(ec.generate_private_key(ec.SECP521R1())),
@@ -235,6 +243,7 @@ def test_a_public_key_is_not_accepted_as_an_hmac_secret() -> None:
         ("ES256", "rsa", None, "rsa is not an unencrypted PEM private key for ES256"),
         ("ES384", "p256", None, "p256 is not an unencrypted PEM private key for ES384"),
         ("ES384", None, "p256.pub", "p256.pub is not an unencrypted PEM public key for ES384"),
+        ("ES256", None, "unknown.pub", "unknown.pub is not an unencrypted PEM public key for ES256"),
         ("EdDSA", "p256", None, "p256 is not an unencrypted PEM private key for EdDSA"),
         ("PS256", None, "rsa", "rsa is not an unencrypted PEM public key for PS256"),
     ],

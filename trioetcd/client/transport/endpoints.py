@@ -50,7 +50,8 @@ _IPV4_IN_BRACKETS: Final = re.compile(r"(?<=://)\[([0-9]+(?:\.[0-9]+){3})\](?=[:
 _SCHEMES_OF_PATHS: Final = {"unix": False, "unixs": True}  # whether the scheme uses TLS
 _PATH_WITHOUT_SLASHES: Final = re.compile(r"^(unixs?):(?!//|[0-9]+/?$)")
 """etcd also accepts `unix:PATH`, as gRPC does. `unix:2379` remains a host and a port."""
-_KEEPALIVE: Final = (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
+_KEEPALIVE: Final = (("TCP_KEEPIDLE", 10), ("TCP_KEEPALIVE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3))
+"""The second is macOS's name for the first."""
 _BAD_CREDENTIALS: Final = (
     "expected endpoints such as http://USER:PASSWORD@HOST:PORT, all with the same user and password or with "
     "none; write a comma in the password as %2C"

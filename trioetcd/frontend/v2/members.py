@@ -115,6 +115,8 @@ class MembersHandler:
                 raise
             if error.message.startswith(ErrorKind.MEMBER_BAD_URLS.message):
                 raise _Refused(400, error.message) from error
+            if error == ApiError.of(ErrorKind.USER_EMPTY):  # v3 authentication is on, and v2 has no such login
+                raise _Refused(401, "Insufficient credentials") from error
             conflict = _CONFLICTS.get(error.message)
             raise _Refused(409, conflict) if conflict else _Refused(500, "Internal Server Error") from error
 

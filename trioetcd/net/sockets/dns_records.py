@@ -16,6 +16,7 @@ import socket
 from contextlib import suppress
 from typing import Final, cast
 
+import dns.asyncbackend
 import dns.asyncquery
 import dns.exception
 import dns.flags
@@ -111,7 +112,8 @@ async def _exchange(query: dns.message.Message, server: tuple[str, int], config:
             with suppress(dns.message.Truncated), trio.fail_after(config.timeout_seconds):
                 return await _over_udp(query, server)
         with trio.fail_after(config.timeout_seconds):
-            return await dns.asyncquery.tcp(query, server[0], port=server[1], ignore_trailing=True)
+            backend = dns.asyncbackend.get_backend("trio")  # the default is global, and may be the program's asyncio
+            return await dns.asyncquery.tcp(query, server[0], port=server[1], ignore_trailing=True, backend=backend)
     except trio.TooSlowError as error:
         raise TimeoutError(f"no response within {config.timeout_seconds} s") from error
 

@@ -378,6 +378,6 @@ def enable_keepalive(sock: socket.socket | trio.socket.SocketType) -> None:
     """Let the kernel break the connection if the remote host vanishes. Raises `OSError`."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if sock.family in (socket.AF_INET, socket.AF_INET6):
-        for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
+        for name in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL"):  # the second is macOS's name for the first
             if hasattr(socket, name):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), _KEEPALIVE_SECONDS)

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, TypeGuard
 
 import jwt
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
@@ -155,7 +156,7 @@ def _load_keys(
         return key, key.public_key()
     except OSError as error:
         raise StartRefused(f"--auth-token: {path} cannot be read: {error.strerror}; expected a key file") from error
-    except (ValueError, TypeError, jwt.PyJWTError) as error:
+    except (ValueError, TypeError, UnsupportedAlgorithm, jwt.PyJWTError) as error:
         what = "public" if config.private_key is None else "private"
         raise StartRefused(
             f"--auth-token: {path} is not an unencrypted PEM {what} key for {config.sign_method}: {error}"
