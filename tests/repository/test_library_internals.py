@@ -13,14 +13,18 @@ import logging
 import re
 import sys
 import threading
+import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
 import click
 import hpack
 import pytest
+import time_machine
 import trio
 from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL
@@ -125,6 +129,20 @@ def test_json_detects_the_encoding_of_any_text(encoding) -> None:
     """Used by `util/text_encoding.py`."""
     content = "name: Zürich".encode(encoding)
     assert content.decode(json.detect_encoding(content[:4])) == "name: Zürich"
+
+
+def test_an_executor_exposes_its_number_of_workers() -> None:
+    """Used by `testing/aio/threads.py`. Without it, the results of a single worker could overtake each other."""
+    with ThreadPoolExecutor(1) as pool:
+        assert pool._max_workers == 1
+
+
+def test_time_machine_asks_its_traveller_for_each_reading() -> None:
+    """Used by `testing/clocks.py`."""
+    with time_machine.travel(0) as traveller:
+        traveller.time_ns = iter([5_000_000_000, 6_000_000_000]).__next__
+        readings = time.time(), datetime.now(UTC).timestamp()
+    assert readings == (5, 6)
 
 
 def test_hpack_exposes_its_huffman_codec() -> None:

@@ -45,6 +45,7 @@ BANS = (
             "client/operations/lease_clock.py",  # only the time of a suspend, and never in a simulation
             "client/thread.py",  # the clock of the clients' own event loop
             "storage/engine/leveldb.py",  # sleeps in a thread while LevelDB's own thread works
+            "testing/clocks.py",  # replaces the clocks of a tested program
         ),
     ),
     Ban(
@@ -68,7 +69,7 @@ BANS = (
             "testing/",
         ),
     ),
-    Ban("os.urandom", "chance is passed in as a Random"),
+    Ban("os.urandom", "chance is passed in as a Random", owners=("testing/clocks.py",)),
     Ban("secrets.", "chance is passed in as a Random", owners=("cli/cert/", "cli/output_file.py")),
     Ban("uuid.", "chance is passed in as a Random"),
     Ban(
@@ -95,6 +96,7 @@ BANS = (
             *("client/log.py", "client/result.py", "client/statements.py", "client/thread_lookups.py"),
             "testing/simulation.py",  # keeps other threads from drawing the scheduler's random numbers
             *("testing/aio/loop.py", "testing/aio/clients.py", "testing/aio/guest.py", "testing/offline.py"),
+            *("testing/aio/threads.py", "testing/clocks.py"),
         ),
     ),
     Ban(
@@ -102,7 +104,7 @@ BANS = (
         "there is one loop, and it is Trio's",
         owners=(
             *("client/aio_runner.py", "client/any_loop.py"),
-            *("testing/aio/loop.py", "testing/aio/program.py"),
+            "testing/aio/",
         ),
     ),
     Ban("open", "files are opened by the file system that is passed in"),
@@ -120,6 +122,7 @@ BANS = (
             *("cli/member/local_cluster.py", "cli/files/new_member.py"),
             "client/environment.py",  # `connect()` without endpoints
             "storage/engine/closed_copy.py",  # TMPDIR, for offline commands
+            "testing/reports.py",  # PYTHONHASHSEED
         ),
     ),
     Ban("os.getenv", "the environment is read once, by the command"),
@@ -130,7 +133,11 @@ BANS = (
     Ban("hpack.Decoder", "it logs auth tokens"),
     Ban("hpack.Encoder", "it logs auth tokens"),
     Ban("hpack.hpack.", "it logs, and the client's thread must not wait for a lock of `logging`"),
-    Ban("logging.getLogger", "use `client.log`, which waits for no lock", owners=("client/log.py", "embed/member.py")),
+    Ban(
+        "logging.getLogger",
+        "use `client.log`, which waits for no lock",
+        owners=("client/log.py", "embed/member.py", "testing/aio/clients.py"),
+    ),
     Ban("print", "what happens is logged"),
     Ban("pickle.", "what comes from the network or the disk is never executed"),
 )

@@ -231,7 +231,7 @@ def test_a_call_in_a_thread_that_waits_for_the_loop_is_refused(monkeypatch):
         await asyncio.to_thread(event.wait)
 
     event = threading.Event()
-    monkeypatch.setattr(aio_loop, "_THREAD_REAL_SECONDS_MAX", 0.01)
+    monkeypatch.setattr("trioetcd.testing.aio.threads._REAL_SECONDS_MAX", 0.01)
     with pytest.raises(RuntimeError, match="must not wait for the event loop"):
         run(main)
 
@@ -413,7 +413,6 @@ def test_remaining_tasks_are_cancelled_and_so_are_those_that_they_start():
             ended.append(depth)
             if depth == 0:
                 tasks.append(asyncio.create_task(linger(1)))
-            raise OSError("only logged")
 
     async def main():
         tasks.append(asyncio.create_task(linger(0)))

@@ -228,22 +228,23 @@ def test_a_failing_test_reports_member_logs_and_a_seed_to_reproduce_the_failure(
         ).stdout
 
     def seeded_log(output: str) -> str:
-        return output.split("virtual_etcd member logs")[1].split("etcd seed", maxsplit=1)[0]
+        return output.split("test_seeded[seed1] _")[1].split("etcd member logs")[1].split("etcd seed", maxsplit=1)[0]
 
     assert "1 passed" in run("-k", "imports_no_server")
-    first = run("-k", "not imports_no_server")
+    options = "--etcd-logs", "--etcd-start=2030-01-01T00:00Z"
+    first = run(*options, "-k", "not imports_no_server")
     assert "3 failed, 2 passed, 1 skipped, 1 deselected, 1 error" in first
     assert "test: kill  member=m0" in first.split("- etcd member logs")[1].split("test_seeded")[0]
-    assert "Reproduce it with --etcd-seed=1" in first
+    assert "pytest 'test_app.py::test_seeded[seed1]' --etcd-seed=1 " in first
     assert "still running after 5 virtual seconds" in first
-    waits = first.split("still running after")[1].split("member logs")[0]
+    waits = first.split("still running after")[1].split("- etcd ")[0]
     assert 'in test_hangs\n    await consume(client, "parent")' in waits
     assert waits.count("in consume\n    await client.queue(name).get()") == 2
     assert waits.count('File "') == 3
     assert "ready to serve client requests" not in first
     assert "must be an argument of an `async def` test" in first
     assert "ExceptionGroup" not in first
-    again = run("--etcd-seed=1", "-k", "seeded", "-p", "pytest_trio.plugin", "-o", "trio_mode=true")
+    again = run(*options, "--etcd-seed=1", "-k", "seeded", "-p", "pytest_trio.plugin", "-o", "trio_mode=true")
     assert "1 failed, 5 deselected" in again
     assert "leader" in seeded_log(again)
     assert seeded_log(again) == seeded_log(first)

@@ -289,7 +289,8 @@ def test_only_a_cancelled_trio_block_does_not_wait_for_a_leader(ending):
 @pytest.mark.parametrize(
     ("kinds", "options", "message"),
     [
-        (["crash"], {}, "among .*'kill'.* not 'crash'"),
+        (["melt"], {}, "among .*'kill'.* not 'melt'"),
+        (["crash"], {}, "need a process"),
         ([["kill"]], {}, r"not \['kill'\]"),
         (["partition"], {}, "use 'pause', or a larger size"),
         ([], {"outage": -1}, "non-negative"),

@@ -184,7 +184,7 @@ def test_it_has_every_method_of_virtual_etcd_with_the_same_parameters():
         return {name: callable(one) and [*inspect.signature(one).parameters.values()] for name, one in members.items()}
 
     ours, theirs = describe(AioVirtualEtcd), describe(VirtualEtcd)
-    del ours["run"], ours["in_trio"], theirs["running"]
+    del ours["run"], ours["in_trio"], ours["spawn"], theirs["running"]
     assert ours == theirs
 
 

@@ -215,7 +215,7 @@ async def test_skips(virtual_etcd_aio):
     pytest.skip()
 """
 EXPLANATIONS = {
-    "test_seeded": r"virtual_etcd_aio member logs.*cut_connections.*Reproduce it with --etcd-seed=5",
+    "test_seeded": r"etcd faults.*cut_connections.*pytest test_app.py::test_seeded --etcd-seed=5",
     "test_hangs": r"after 3 virtual seconds; see @pytest.mark.etcd\(virtual_timeout=...\).*Event.*had failed",
     "test_real_timeout": r"Failed: Timeout",
     "test_from_thread": r"anyio.from_thread cannot reach the event loop",
@@ -307,13 +307,16 @@ def test_a_seed_gives_the_same_trace_with_any_hash_seed_and_after_any_other_test
 
 
 @pytest.mark.slow
-def test_the_tests_in_the_manual_of_1_5_0_pass_unchanged(tmp_path):
-    pages = [f"{RELEASES['1.5.0']}:{page}" for page in ("README.md", "docs/PYTEST.md")]
+@pytest.mark.parametrize(("release", "passed"), [("1.5.0", 14), ("1.6.0", 34)])
+def test_the_tests_in_an_earlier_manual_pass_unchanged(release, passed, tmp_path):
+    pages = [f"{RELEASES[release]}:{page}" for page in ("README.md", "docs/PYTEST.md")]
     try:
         text = subprocess.run(["git", "show", *pages], cwd=REPOSITORY, check=True, capture_output=True).stdout.decode()
     except (OSError, subprocess.CalledProcessError) as error:
-        raise Unavailable("1.5.0 is not in the git history of this checkout") from error
+        raise Unavailable(f"{release} is not in the git history of this checkout") from error
     for number, code in enumerate(re.findall(r"^```python testing\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)):
         (tmp_path / f"test_{number}.py").write_text(code)
+    story = re.findall(r"^```python story\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)  # a program, and its fix
+    (tmp_path / "test_story.py").write_text("\n\n".join(story))
     output = run_pytest(tmp_path, OURS)
-    assert re.search(r"=+ 14 passed(, \d+ warnings?)? in ", output), output
+    assert re.search(rf"=+ {passed} passed(, \d+ warnings?)? in ", output), output

@@ -8,7 +8,7 @@ lease that should have expired. So they mostly take turns, and each block draws 
 because a test has time for only about ten faults, and independent draws would often miss a kind.
 
 A program waits for most of its time, and a fault at a random instant would rarely meet a request. So after its calm, a
-fault waits for one of the clients' next messages.
+fault waits for one of the clients' next messages. `random_stops` aims the freezes and crashes of processes.
 
 Rejected: independent streams of faults found an unfenced write in 1 of 20 seeds, and starved programs. Revoking random
 leases found none.
@@ -31,9 +31,13 @@ from trioetcd.log import Logger
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.lost_response import LostResponse
 from trioetcd.testing.member import MemoryMember
+from trioetcd.testing.network import PROCESS_PREFIX
 from trioetcd.testing.quorum import has_quorum, quorum_of, working_leader
+from trioetcd.testing.random_stops import RandomStop, Stop, Stoppable
 
-Fault = Literal["kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "compact"]
+Fault = Literal[
+    "kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "compact", "freeze", "crash"
+]
 
 
 class _Odds(NamedTuple):
@@ -49,7 +53,14 @@ _ODDS: Final[dict[Fault, _Odds]] = {
     "cut_connections": _Odds(0.5, 1),
     "lose_response": _Odds(0.8, 2),
     "compact": _Odds(1, 1),  # it hides no other fault
+    "freeze": _Odds(0.9, 3),
+    "crash": _Odds(0.9, 4),
 }
+_STOPS: Final[tuple[Fault, ...]] = ("freeze", "crash")
+_FIRST_WITH_STOPS: Final[tuple[Fault, ...]] = (*_STOPS, "lose_response")
+"""A deck with stops begins with these, because a stop needs the time for a lease to expire."""
+_CRASHES_MAX: Final = 3
+"""Crashes that leave no lease behind cost little time, so that one card repeats them."""
 
 OUTAGE_SECONDS: Final = 15.0
 """The default for the longest outage. Three quarters of it outlast the client's default lease of 10 seconds."""
@@ -93,6 +104,8 @@ class RandomFaults:
         self._latency = latency
         self._seed = seed
         self._blocks = 0
+        self.processes: list[Stoppable] = []
+        self._awaits_processes = False  # the block adds the stops to its kinds, once there is a process
         self._random = Random(seed)  # noqa: S311 # replaced for each block
         self._kinds: Sequence[Fault] = ()  # empty outside a block
         self._deck: list[Fault] = []
@@ -109,6 +122,7 @@ class RandomFaults:
         self._random = random = Random(f"{self._seed} faults {self._blocks}")  # noqa: S311 # reproducible by design
         self._blocks += 1
         self._kinds = [kind for kind in allowed if random.random() < _ODDS[kind].inclusion] or allowed
+        self._awaits_processes = not kinds and not self.processes
         self._deck, self._drops_next = [], random.random() < 1 / 2
         calm_seconds = random.choice(_CALM_SECONDS)
         self._log.info("random_faults", kinds=",".join(self._kinds), calm_seconds=calm_seconds)
@@ -141,6 +155,10 @@ class RandomFaults:
             if not isinstance(kind, str) or kind not in _ODDS:
                 raise ValueError(f"expected faults among {tuple(_ODDS)}, not {kind!r}")
         allowed = [kind for kind in _ODDS if kind in kinds or not kinds]
+        if not self.processes:
+            if any(kind in kinds for kind in _STOPS):
+                raise ValueError("'freeze' and 'crash' need a process; call virtual_etcd_aio.spawn before the block")
+            allowed = [kind for kind in allowed if kind not in _STOPS]
         if len(self._cluster.members) == 1 and "partition" in allowed:
             allowed.remove("partition")
         if not allowed:
@@ -162,12 +180,25 @@ class RandomFaults:
             await self._inject(outage_seconds)
             await trio.sleep(self._stalled_seconds / 2 + self._random.expovariate(1 / calm_seconds))
 
-    async def _inject(self, outage_seconds: float) -> None:
-        """Draw a fault, inject it, and undo it."""
+    def _draw_kind(self) -> Fault:
+        if self._awaits_processes and self.processes:
+            stops = [kind for kind in _STOPS if self._random.random() < _ODDS[kind].inclusion]
+            self._awaits_processes, self._kinds, self._deck = False, [*self._kinds, *stops], []
+            self._log.info("random_faults", kinds=",".join(self._kinds))
         if not self._deck:
             self._deck = [kind for kind in self._kinds for _ in range(_ODDS[kind].cards)]
             self._random.shuffle(self._deck)
-        kind = self._deck.pop()
+            if any(kind in self._kinds for kind in _STOPS):
+                first = [kind for kind in _FIRST_WITH_STOPS if kind in self._kinds]
+                self._random.shuffle(first)
+                for kind in first:
+                    self._deck.remove(kind)
+                self._deck += first
+        return self._deck.pop()
+
+    async def _inject(self, outage_seconds: float) -> None:
+        """Draw a fault, inject it, and undo it."""
+        kind = self._draw_kind()
         # The very next message is often the write that follows the program's own work.
         skipped = 0 if self._random.random() < 2 / 3 else self._random.randrange(_MESSAGES_MAX)
         match kind:
@@ -176,6 +207,12 @@ class RandomFaults:
             case "lose_response":  # it counts writes instead, or it would miss the first one of each burst
                 with trio.move_on_after(_TRAFFIC_SECONDS):
                     await self._lost_response.lose(skipped=self._random.choice((0, 0, 1, 2)))
+            case "freeze":
+                await self._stop_process(kind, outage_seconds)
+            case "crash":
+                for _ in range(_CRASHES_MAX):
+                    if (stop := await self._stop_process(kind, outage_seconds)).held_lease or stop.process is None:
+                        break
             case "compact":
                 await self._wait_for_request(skipped)
                 await self._compact()
@@ -225,7 +262,7 @@ class RandomFaults:
             others = [one for one in network._active_processes() if one != sender]
             client = random.choice(others) if others and (is_dropped or sender is None) else sender
             if client is not None:
-                log.info("pause_client", client=client)
+                log.info("pause_client", client=client.removeprefix(PROCESS_PREFIX))
                 network.pause(client)
 
         try:
@@ -233,17 +270,40 @@ class RandomFaults:
                 pause(None)
             if client is not None:
                 # A long pause takes much of a test's time, and pays off when a lease expires during it.
-                has_leases = any(member.parts.lessor.lease_ids() for member in self._cluster.running)
-                seconds = outage_seconds * self._draw_share(0 if is_dropped else 9 / 10 if has_leases else 1 / 8)
+                seconds = outage_seconds * self._draw_share(
+                    0 if is_dropped else 9 / 10 if self._has_leases() else 1 / 8
+                )
                 await self._sustain(seconds, is_stalled=not network._active_processes())
         finally:
             if client is not None:
                 if is_dropped:
-                    log.info("cut_connections", client=client)
+                    log.info("cut_connections", client=client.removeprefix(PROCESS_PREFIX))
                     network._reset_process(client)
-                log.info("resume_client", client=client)
+                log.info("resume_client", client=client.removeprefix(PROCESS_PREFIX))
+                network.resume(client)
                 with trio.CancelScope(shield=True):
-                    await network._resume_process(client)
+                    await network._deliver_late(client)
+
+    def _has_leases(self) -> bool:
+        return any(member.parts.lessor.lease_ids() for member in self._cluster.running)
+
+    async def _stop_process(self, kind: Stop, outage_seconds: float) -> RandomStop:
+        """No second fault joins it, because an election would extend the lease that should expire."""
+        stop = RandomStop(kind, self.processes, self._random)
+        try:
+            # After a crash, all processes may be waiting for its lease to expire.
+            await stop.land(max(_TRAFFIC_SECONDS, outage_seconds if self._has_leases() else 0), self._has_leases)
+            if stop.process is not None:
+                if kind == "freeze":
+                    share = self._draw_share(9 / 10 if self._has_leases() else 1 / 8)
+                else:
+                    share = self._draw_share(1 / 8) / 2
+                if not any(one.is_running for one in self.processes):
+                    self._stalled_seconds = max(self._stalled_seconds, share * outage_seconds)
+                await trio.sleep(share * outage_seconds)
+        finally:
+            stop.undo()
+        return stop
 
     async def _take_down_member(self, kind: Literal["kill", "pause", "partition"], outage_seconds: float) -> None:
         """Only a healthy cluster loses a member, so three keep their quorum, and the test's own faults stay intact."""

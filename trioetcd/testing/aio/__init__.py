@@ -3,6 +3,9 @@
 virtual     AioVirtualEtcd: the cluster, and `run`
 loop        the event loop
 guest       the Trio run that the loop drives
+threads     the calls of `to_thread` and `run_in_executor`
+process     Process: a replica that can crash and freeze
+runs        holds the callbacks and the traffic of such a replica
 program     runs the program to its end, and reports its errors
 clients     connects the program's clients to the simulation
 """

@@ -6,16 +6,19 @@ blocking wait in that client must therefore step the guest, as `GuestRunner._che
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, Self
 
 from trioetcd.client import aio_runner, connect
 from trioetcd.client.result import CLOSED, Result
 from trioetcd.client.thread import Block, TrioThread, Work, serve
 from trioetcd.testing.aio.guest import Guest
 from trioetcd.testing.aio.loop import VirtualLoop
+from trioetcd.testing.aio.runs import OWNER
 from trioetcd.testing.offline import Offline
 
 _OTHER_THREAD: Final = "a simulated client was called from another thread; call it from the test's event loop"
@@ -25,7 +28,10 @@ _EMBEDDED: Final = "an embedded member needs real threads and files; use `aio.co
 class _GuestThread(TrioThread):
     def __init__(self, guest: Guest) -> None:
         self._guest = guest
+        self._run = OWNER.get()
         super().__init__()
+        if self._run is not None:
+            self._run.add_client(self)
 
     def _launch(self, ready: Result[Any], *_: object) -> threading.Thread:
         self._guest.start_soon(serve, ready, self.stopped)
@@ -35,7 +41,8 @@ class _GuestThread(TrioThread):
     def run_soon(self, function: Callable[[], object]) -> None:
         if self.stopped.is_done:  # the guest outlives this client, so Trio would accept the function
             raise RuntimeError(CLOSED)
-        super().run_soon(function)
+        # The tasks that the function starts inherit its context, and so do their callbacks to the loop.
+        super().run_soon(function if self._run is None else partial(self._run.context().run, function))
 
 
 class GuestRunner(aio_runner.Runner):
@@ -58,6 +65,16 @@ class SimulatedClients(Offline):
         self._loop = loop
         self._defaults = defaults
 
+    @contextmanager
+    def enforced(self) -> Iterator[Self]:
+        logger = logging.getLogger("trioetcd.client")
+        logger.addFilter(_is_from_live_process)
+        try:
+            with super().enforced():
+                yield self
+        finally:
+            logger.removeFilter(_is_from_live_process)
+
     def starter(self, loop: object) -> Callable[..., Any] | None:
         return self._start_client if loop is self._loop else None
 
@@ -75,3 +92,8 @@ class SimulatedClients(Offline):
             self.refuse(_EMBEDDED)
         missing = {name: value for name, value in self._defaults().items() if context.keywords.get(name) is None}
         return GuestRunner(self._loop.guest), partial(context, **missing)
+
+
+def _is_from_live_process(_record: logging.LogRecord) -> bool:
+    """The Trio side of a crashed process's client would report its broken connections while it stops."""
+    return (run := OWNER.get()) is None or not run.has_crashed

@@ -35,6 +35,11 @@ class Guest:
         self._is_active = False
         self._signals: deque[Callable[[], None]] = deque()
 
+    @property
+    def is_active(self) -> bool:
+        """True if the caller runs inside a step of Trio."""
+        return self._is_active
+
     @contextmanager
     def running(self) -> Iterator[None]:
         """Start the run, and cancel its tasks after the block."""

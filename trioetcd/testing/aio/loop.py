@@ -10,7 +10,8 @@ confuse sniffio, and a second thread would need a hand-off for every step.
 
 Whatever depends on real time either takes place while the simulation stands still, or is refused:
 
-    run_in_executor, asyncio.to_thread    the call completes first, and then counts as at most a millisecond
+    run_in_executor, asyncio.to_thread    the call completes first (see `threads`)
+    time.sleep                            only the guest runs meanwhile
     blocking calls, signal handlers       run as usual
     the loop's sockets and subprocesses   refused
     any other thread that calls the loop  refused
@@ -22,18 +23,24 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import gc
 import math
 import selectors
 import threading
-import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from contextvars import Context
 from functools import partial
+from itertools import compress, repeat
 from random import Random
-from typing import Any, Final, NoReturn, Self
+from typing import Any, Final, NoReturn, Self, TypeVar
 
 from trioetcd.client.log import THREAD
 from trioetcd.testing.aio.guest import Guest
+from trioetcd.testing.aio.runs import OWNER, Cause, Run, Step
+from trioetcd.testing.aio.threads import Threads
+
+H = TypeVar("H", bound=asyncio.Handle)
 
 _FREE_PASSES: Final = 1000
 _PASS_SECONDS: Final = 0.0001
@@ -41,9 +48,8 @@ _PASS_SECONDS: Final = 0.0001
 _RESOLUTION_SECONDS: Final = 1e-6
 """How early asyncio may fire a timer. It would use the real clock's resolution, which is 16 ms on Windows, and on Linux
 so small that rounding loses it after 194 virtual days. A timer would then fire only once it is overdue."""
-_THREAD_SECONDS: Final = 0.001
-"""The longest that a call in a thread takes on virtual time."""
-_THREAD_REAL_SECONDS_MAX: Final = 10.0
+_TIES_MIN: Final = 1000
+"""How many deadlines are remembered before those in the past are dropped."""
 
 _REAL_IO: Final = {
     "sockets": (
@@ -76,22 +82,27 @@ class _Selector(selectors.DefaultSelector):
         return events
 
 
-class _SeededHash:
-    """asyncio keeps tasks in sets, so a `TaskGroup` would cancel them in the order of their memory addresses."""
+class _Simulated:
+    """Mixed into futures and tasks."""
 
     def __init__(self, *args: Any, loop: VirtualLoop, **options: Any) -> None:
         self._hash = loop.random.getrandbits(60)
         super().__init__(*args, loop=loop, **options)  # type: ignore[call-arg] # a mixin
 
     def __hash__(self) -> int:
+        """Return a seeded number. Otherwise a `TaskGroup` would cancel its tasks in the order of their addresses."""
         return self._hash
 
+    def cancel(self, msg: Any = None) -> bool:
+        """Keep the error of a task that has already failed, which asyncio would forget."""
+        return not self.done() and super().cancel(msg)  # type: ignore[attr-defined,misc] # a mixin
 
-class Future(_SeededHash, asyncio.Future[Any]):
+
+class Future(_Simulated, asyncio.Future[Any]):
     pass
 
 
-class Task(_SeededHash, asyncio.Task[Any]):
+class Task(_Simulated, asyncio.Task[Any]):
     pass
 
 
@@ -99,28 +110,29 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     """Use it inside `running`.
 
     Attributes:
-        failure: the first error of the simulation itself, such as a refusal, which the program may have caught.
+        failure: the first error that ends the run, such as a refusal, which the program may have caught.
         failed: done soon after `failure` has been set.
-        tasks: the tasks that still exist, including finished ones.
-        on_error: receives the errors that asyncio logs, unless the program has its own exception handler.
+        runs: those of the spawned processes, including the ones that have ended.
+        is_ending: True once the remaining tasks are being cancelled.
+        on_error: receives the errors that asyncio would log, unless the program has its own exception handler. It
+            returns whether to log them.
     """
 
     def __init__(self, seed: int) -> None:
         self.guest = Guest()
         self.random = Random(f"{seed} asyncio")  # noqa: S311 # reproducible by design
+        self.threads = Threads(self, self.random, self.refuse)
         self.failure: BaseException | None = None
-        self.tasks: weakref.WeakSet[Task] = weakref.WeakSet()
-        self.on_error: Callable[[dict[str, Any]], None] = lambda _: None
+        self.runs: list[Run] = []
+        self.is_ending = False
+        self.on_error: Callable[[dict[str, Any]], bool] = lambda _: True
         self._waiter = _Selector(self.guest)
         self._owner = threading.get_ident()
-        self._known_threads = weakref.WeakSet(threading.enumerate())
-        self._is_in_executor = False
-        self._executor: concurrent.futures.Executor | None = None
-        self._ties: dict[float, float] = {}
-        self._ties_at = 0.0
+        self._ties: dict[float, float] = {}  # the latest timer of each deadline
+        self._ties_max = _TIES_MIN
         super().__init__(self._waiter)
         self._clock_resolution = _RESOLUTION_SECONDS  # undocumented, but harmless if asyncio stops reading it
-        self.set_task_factory(self._make_task)
+        self.set_task_factory(None)
         self.failed = self.create_future()
         for kind, names in _REAL_IO.items():
             vars(self).update({name: partial(self._refuse_io, kind, name) for name in names})
@@ -137,26 +149,91 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return Future(loop=self)
 
-    def _make_task(self, _loop: object, coroutine: Any, **options: Any) -> Task:
-        self.tasks.add(task := Task(coroutine, loop=self, **options))
+    def set_task_factory(self, factory: Any) -> None:
+        """Replace asyncio's own factories by their equivalents for `Task`."""
+        if factory is None:
+            factory = _make_task
+        elif factory is vars(asyncio).get("eager_task_factory"):  # new in Python 3.12
+            factory = vars(asyncio)["create_eager_task_factory"](Task)
+        super().set_task_factory(factory)
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        """A task belongs to the process that creates it, even if it brings its own context."""
+        run, context = OWNER.get(), options.get("context")
+        if run is not None and context is not None and context.get(OWNER) is not run:
+            context.run(OWNER.set, run)
+        task = super().create_task(coro, **options)
+        if run is not None:
+            run.add_task(task)
         return task
+
+    def finished_futures(self) -> list[asyncio.Future[Any]]:
+        """Return those that still exist. `gather` and other task factories create theirs without asking the loop."""
+        objects = gc.get_objects()  # `isinstance` would wake lazy proxies, and a loop in Python takes twice as long
+        futures = compress(objects, map(issubclass, map(type, objects), repeat(asyncio.Future)))
+        return [one for one in futures if one.done() and one.get_loop() is self]
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        if self.on_error(context):
+            super().default_exception_handler(context)
+
+    # -- callbacks
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
         self._waiter.is_woken = True
-        return super().call_soon(callback, *args, context=context)
+        return self._schedule(super().call_soon, "program", callback, args, context)
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Any = None
     ) -> asyncio.TimerHandle:
-        """Equal sleeps end in the order in which they began, as on a real clock. asyncio's heap would mix them."""
-        if self._ties_at != self.time():
-            self._ties, self._ties_at = {}, self.time()
-        self._ties[when] = math.nextafter(self._ties[when], math.inf) if when in self._ties else when
-        return super().call_at(self._ties[when], callback, *args, context=context)
+        """Timers with equal deadlines fire in the order in which they were set. asyncio's heap would mix them.
 
-    def default_exception_handler(self, context: dict[str, Any]) -> None:
-        self.on_error(context)
-        super().default_exception_handler(context)
+        On a real clock, each step takes time, so one sleep of a second always ends before ten of a tenth.
+        """
+        if len(self._ties) > self._ties_max:
+            self._ties = {deadline: last for deadline, last in self._ties.items() if last >= self.time()}
+            self._ties_max = _TIES_MIN + 2 * len(self._ties)
+        if (last := self._ties.get(deadline := round(when, 9))) is not None:
+            when = max(when, math.nextafter(last, math.inf))
+        self._ties[deadline] = when
+        if self.guest.is_active:
+            self._waiter.is_woken = True  # it waits for a later timer
+        return self._schedule(partial(super().call_at, when), "timer", callback, args, context)
+
+    def call_soon_threadsafe(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
+        if self.is_own_thread:
+            self._waiter.is_woken = True
+            return self._schedule(
+                super().call_soon, "client" if self.guest.is_active else "program", callback, args, context
+            )
+        if not self.threads.is_calling:
+            problem = f"the thread {threading.current_thread().name!r} called the event loop"
+            hint = "virtual time only waits for asyncio.to_thread and run_in_executor; use those, or etcd_cluster"
+            if THREAD.runs_client:
+                hint = "that client was opened on another event loop; open it in the test itself, or use etcd_cluster"
+            self.fail(RuntimeError(f"{problem}, but {hint}"))
+        handle = self._schedule(super().call_soon_threadsafe, "program", callback, args, context)
+        self._waiter.is_woken = True
+        return handle
+
+    def _schedule(
+        self,
+        schedule: Callable[..., H],
+        cause: Cause,
+        callback: Callable[..., object],
+        args: tuple[Any, ...],
+        context: Context | None,
+    ) -> H:
+        """Let the process that owns a callback decide when it runs."""
+        if not self.runs or (run := OWNER.get() if context is None else context.get(OWNER)) is None:
+            return schedule(callback, *args, context=context)
+        step = Step(run, cause, callback, context)
+        if cause == "client" and run.holds_client_steps:
+            step.args = args
+            run.hold_from_client(step)
+            return schedule(_do_nothing, context=Context())  # clients cancel no callbacks
+        step.handle = handle = schedule(step, *args, context=step.context)
+        return handle
 
     # -- threads
 
@@ -164,58 +241,32 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def is_own_thread(self) -> bool:
         return threading.get_ident() == self._owner
 
-    def foreign_threads(self) -> list[threading.Thread]:
-        """Return the running threads that have started since the loop was created, other than by an executor."""
-        return [one for one in threading.enumerate() if one not in self._known_threads]
-
-    def call_soon_threadsafe(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
-        if self.is_own_thread:
-            return self.call_soon(callback, *args, context=context)
-        if not self._is_in_executor:
-            problem = f"the thread {threading.current_thread().name!r} called the event loop"
-            hint = "virtual time only waits for asyncio.to_thread and run_in_executor; use those, or etcd_cluster"
-            if THREAD.runs_client:
-                hint = "that client was opened on another event loop; open it in the test itself, or use etcd_cluster"
-            self.fail(RuntimeError(f"{problem}, but {hint}"))
-        handle = super().call_soon_threadsafe(callback, *args, context=context)
-        self._waiter.is_woken = True
-        return handle
-
     def set_default_executor(self, executor: concurrent.futures.Executor) -> None:
-        self._executor = executor
+        self.threads.default_executor = executor
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        """Stop the simulation until the function has returned, and deliver its outcome a moment later."""
-        executor, self._is_in_executor = executor or self._executor, True
-        earlier_threads = set(threading.enumerate())
-        try:
-            job = _in_daemon_thread(partial(func, *args)) if executor is None else executor.submit(func, *args)
-            concurrent.futures.wait([job], _THREAD_REAL_SECONDS_MAX)
-        finally:
-            self._is_in_executor = False
-            self._known_threads.update(set(threading.enumerate()) - earlier_threads)
-        if not job.done():
-            self.refuse(
-                f"a call in a thread has not returned after {_THREAD_REAL_SECONDS_MAX:g} real seconds; virtual time "
-                "stands still during it, so it must not wait for the event loop or for another such call"
-            )
-        late: concurrent.futures.Future[Any] = concurrent.futures.Future()
-
-        def deliver() -> None:
-            if not late.set_running_or_notify_cancel():
-                return
-            if (error := job.exception()) is None:
-                late.set_result(job.result())
-            else:
-                late.set_exception(error)
-
-        self.call_later(self.random.uniform(0, _THREAD_SECONDS), deliver)
-        return asyncio.wrap_future(late, loop=self)
+        return self.threads.submit(executor, func, *args)
 
     def close(self) -> None:
         super().close()
-        if self._executor is not None:
-            self._executor.shutdown(wait=False)
+        if self.threads.default_executor is not None:
+            self.threads.default_executor.shutdown(wait=False)
+
+    # -- the `Timeline` of `clocks`
+
+    def program_time(self) -> float | None:
+        if self.is_own_thread:
+            return self.time()
+        return self.time() + self.threads.slept_seconds if threading.get_ident() == self.threads.worker else None
+
+    def block(self, seconds: float) -> None:
+        """The clients keep running, as they would in their own threads."""
+        if not self.is_own_thread:
+            self.threads.slept_seconds += seconds
+        elif self.guest.is_active:
+            self.guest.clock.jump(seconds)
+        else:
+            self.guest.wait(seconds)
 
     # -- refusals
 
@@ -243,15 +294,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         )
 
 
-def _in_daemon_thread(function: Callable[[], object]) -> concurrent.futures.Future[Any]:
-    """A pool's thread that is stuck would keep pytest from exiting."""
-    job: concurrent.futures.Future[Any] = concurrent.futures.Future()
+def _make_task(loop: VirtualLoop, coroutine: Any, **options: Any) -> Task:
+    return Task(coroutine, loop=loop, **options)
 
-    def run() -> None:
-        try:
-            job.set_result(function())
-        except BaseException as error:  # noqa: BLE001 # raised in the caller's task
-            job.set_exception(error)
 
-    threading.Thread(target=run, name="trioetcd executor", daemon=True).start()
-    return job
+def _do_nothing() -> None:
+    pass

@@ -1,7 +1,7 @@
 """Runs an asyncio program on a `VirtualLoop` as `asyncio.run` would, and decides which error to report.
 
-The first of these wins: a failure of the simulation, the time limit, the program's own error, an error that asyncio
-could only log, and a task that ignores its cancellation.
+The first of these wins: a failure of the simulation or of a process, the time limit, the program's own error, an error
+that asyncio could only log, and a task that ignores its cancellation.
 
 This module has no task of its own, because programs cancel or await `asyncio.all_tasks()` when they shut down.
 """
@@ -12,6 +12,7 @@ import asyncio
 import math
 import traceback
 import warnings
+from asyncio import all_tasks  # bound here, because `process` replaces it
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
@@ -20,6 +21,8 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 from trioetcd.client.result import CLOSED
 from trioetcd.testing.aio.loop import VirtualLoop
+from trioetcd.testing.aio.process import separate_task_lists
+from trioetcd.testing.aio.runs import Run
 from trioetcd.testing.time_limit import asyncio_stacks
 
 T = TypeVar("T")
@@ -29,6 +32,7 @@ _TO_THREAD: Final = _ANYIO and import_module("anyio.to_thread")
 
 _EXIT_SECONDS: Final = 60.0
 """How long cancelled tasks may take to exit, on virtual time."""
+_CRASHED_CANCELLATIONS: Final = 5
 _UNHANDLED: Final = (
     "No task awaited or caught this error, so asyncio could only log it. Catch it, or call loop.set_exception_handler."
 )
@@ -41,14 +45,14 @@ class StillRunning(TimeoutError):
 class Program(Generic[T]):
     def __init__(self, loop: VirtualLoop, main: Coroutine[Any, Any, T]) -> None:
         self._loop = loop
-        self._main = loop.create_task(main)
+        self._main: asyncio.Task[T] = loop.create_task(main)
         self._cancelled: set[asyncio.Task[Any]] = set()
         self._unhandled: list[BaseException] = []
 
     def run(self, overrun: asyncio.Future[str]) -> T:
         """Raise StillRunning with the message in `overrun`, if that is done first."""
         try:
-            with _anyio_threads_in_executor(self._loop):
+            with _anyio_threads_in_executor(self._loop), separate_task_lists(self._loop):
                 result = self._run(overrun)
         except BaseException as error:
             for other in self._unhandled:
@@ -56,13 +60,13 @@ class Program(Generic[T]):
                     error.add_note(
                         f"\nAnother task or callback had failed:\n{''.join(traceback.format_exception(other))}"
                     )
-            if names := sorted(one.name for one in self._loop.foreign_threads()):
+            if names := sorted(one.name for one in self._loop.threads.foreign()):
                 error.add_note(f"Virtual time did not wait for the threads {names}.")
             raise
         finally:
             self._close_coroutines()
         # Libraries start daemon threads that no task waits for, to export logs or metrics.
-        if names := sorted(one.name for one in self._loop.foreign_threads() if not one.daemon):
+        if names := sorted(one.name for one in self._loop.threads.foreign() if not one.daemon):
             warnings.warn(f"virtual time did not wait for the threads {names}", RuntimeWarning, stacklevel=3)
         return result
 
@@ -72,7 +76,7 @@ class Program(Generic[T]):
         try:
             self._wait([main, loop.failed, overrun], math.inf)
             if overrun.done() and not main.done():
-                report = f"{overrun.result()}\n\n{asyncio_stacks(asyncio.all_tasks(loop))}"
+                report = f"{overrun.result()}\n\n{asyncio_stacks(all_tasks(loop))}"
         finally:
             self._shut_down()
         if loop.failure is not None:
@@ -83,30 +87,64 @@ class Program(Generic[T]):
         if self._unhandled:
             self._unhandled[0].add_note(_UNHANDLED)
             raise self._unhandled[0]
-        if stuck := asyncio.all_tasks(loop):
+        if stuck := self._live_tasks():
             raise StillRunning(f"a task ignored its cancellation at the end\n\n{asyncio_stacks(stuck)}")
         return result
 
     def _shut_down(self) -> None:
-        """Cancel the remaining tasks. The errors that this causes are only logged, as in `asyncio.run`."""
+        """Cancel the remaining tasks, and collect the errors that nobody has retrieved, including those of cleanups."""
         loop = self._loop
-        finished = sorted((task for task in loop.tasks if task.done() and task is not self._main), key=hash)
-        loop.on_error = lambda _: None
+        loop.is_ending = True
         self._cancel([self._main])
-        self._cancel(asyncio.all_tasks(loop))
+        for run in loop.runs:
+            if run.is_stopped:
+                run.crash()
+        self._cancel(self._live_tasks())
+        for call, owner in [*loop.threads.unfinished.items()]:  # `asyncio.run` waits for them too
+            if owner is None or not owner.has_crashed:
+                self._wait([call], _EXIT_SECONDS)
+        if crashed := [run for run in loop.runs if run.has_crashed]:
+            for run in crashed:
+                run.forgive_recent_errors()
+            self._collect_errors()
+            self._bury(crashed)
         self._wait([loop.create_task(loop.shutdown_asyncgens())], _EXIT_SECONDS)
-        self._cancel(asyncio.all_tasks(loop))
-        if self._main.done() and not self._main.cancelled():
-            self._main.exception()  # another error may take precedence, and asyncio must not log this one later
-        loop.on_error = self._record
-        for task in finished:
-            task.__del__()  # reports an error that nobody has retrieved, without waiting for the garbage collector
-        loop.on_error = lambda _: None
+        self._cancel(self._live_tasks())
+        self._collect_errors()
+        loop.on_error = lambda _: True
         self._unhandled.sort(key=repr)  # the garbage collector decided their order
 
-    def _record(self, context: dict[str, Any]) -> None:
-        if (error := context.get("exception")) is not None and not _is_from_closed_client(error):
+    def _live_tasks(self) -> set[asyncio.Task[Any]]:
+        return all_tasks(self._loop).difference(*(run.tasks for run in self._loop.runs if run.has_crashed))
+
+    def _bury(self, crashed: list[Run]) -> None:
+        """End the tasks of crashed processes. Their clients are closed, so their errors mean nothing."""
+        loop = self._loop
+        loop.on_error = lambda _: False
+        for run in crashed:
+            run.release()
+        for _ in range(_CRASHED_CANCELLATIONS):  # such an error can replace a cancellation, and then be caught
+            for task in (tasks := sorted(all_tasks(loop) - self._live_tasks(), key=hash)):
+                task.cancel()
+            deadline = loop.time() + 1
+            for task in tasks:
+                self._wait([task], deadline - loop.time())
+        self._collect_errors()
+        loop.on_error = self._record
+
+    def _collect_errors(self) -> None:
+        if self._main.done() and not self._main.cancelled():
+            self._main.exception()  # another error may take precedence, and asyncio must not log this one later
+        for future in self._loop.finished_futures():
+            future.__del__()  # reports an error that nobody has retrieved, without waiting for the garbage collector
+
+    def _record(self, context: dict[str, Any]) -> bool:
+        error = context.get("exception")
+        if isinstance(error, asyncio.CancelledError):  # a cancelled `gather` ends with one
+            return False
+        if error is not None and not _is_from_closed_client(error):
             self._unhandled.append(error)
+        return True
 
     def _cancel(self, tasks: Iterable[asyncio.Task[Any]]) -> None:
         """Cancel each task only once, and wait for it. The order follows the seeded hashes."""
@@ -137,7 +175,7 @@ class Program(Generic[T]):
 
     def _close_coroutines(self) -> None:
         """Leave no coroutine to the garbage collector, which would run its cleanup during a later test."""
-        for task in asyncio.all_tasks(self._loop):
+        for task in all_tasks(self._loop):
             with suppress(Exception):  # the run has already failed, and this cleanup has no loop
                 cast("Coroutine[Any, Any, Any]", task.get_coro()).close()
 

@@ -11,6 +11,7 @@ import math
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from datetime import datetime
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -20,7 +21,10 @@ from trioetcd.client import Endpoint, aio
 from trioetcd.client.misuse import needs_with, unguarded
 from trioetcd.testing.aio.clients import GuestRunner, SimulatedClients
 from trioetcd.testing.aio.loop import VirtualLoop
+from trioetcd.testing.aio.process import Process
 from trioetcd.testing.aio.program import Program
+from trioetcd.testing.aio.runs import OWNER, Run
+from trioetcd.testing.clocks import Clocks
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import seeded_scheduler
 from trioetcd.testing.virtual import VirtualEtcd
@@ -56,13 +60,27 @@ class AioVirtualEtcd:
     """A cluster for asyncio programs, with the arguments and faults of `VirtualEtcd`: `AioVirtualEtcd().run(main)`.
 
     During `run`, every `aio.connect` reaches this cluster. Addresses other than `endpoints` are assigned to the members
-    in turn, when they are first dialed. Real connections are refused, except to a `MemoryServer` or to `allow_hosts`,
-    each of which is a HOST or a HOST:PORT.
+    in turn, when they are first dialed.
+
+    Args:
+        start: Where the virtual wall clock begins, such as "2030-01-01T00:00Z" (default: within two seconds from now).
+        real_clocks: Leave `time`, `datetime` and `uuid` alone.
+        allow_hosts: The real servers that the program may connect to, each as HOST or HOST:PORT. Any `MemoryServer`
+            of this process is allowed too.
     """
 
     def __init__(
-        self, size: int = 3, *, seed: int = 0, latency: float = 0.005, allow_hosts: Sequence[str] = (), **options: Any
+        self,
+        size: int = 3,
+        *,
+        seed: int = 0,
+        latency: float = 0.005,
+        start: datetime | str | None = None,
+        real_clocks: bool = False,
+        allow_hosts: Sequence[str] = (),
+        **options: Any,
     ) -> None:
+        self._clocks = Clocks(seed, start=start, real_clocks=real_clocks)
         self._allow_hosts = allow_hosts
         self._seed = seed
         self._etcd = etcd = VirtualEtcd(size, seed=seed, latency=latency, **options)
@@ -100,6 +118,25 @@ class AioVirtualEtcd:
         endpoints = [self.member(number).client_url for number in members] or self.endpoints
         return aio.connect(endpoints, **self.client_options | options)
 
+    def spawn(self, main: Callable[[], Awaitable[object]], name: str) -> Process:
+        """Run `main()` as a process of its own, which the test and `random_faults` can crash, freeze and restart.
+
+        `main` should open its own client, because one that it shares with the test keeps renewing its leases.
+        """
+        self._running()
+        if not callable(main):
+            raise TypeError(
+                f"expected an async function, as in `spawn(main, name)`, not {main!r}; see functools.partial"
+            )
+        etcd, loop = self._etcd, asyncio.get_running_loop()
+        processes = etcd._random_faults.processes  # noqa: SLF001 # not API
+        if not isinstance(name, str) or not name or name in (one.name for one in processes):
+            raise ValueError(f"expected a name that no other process has, not {name!r}; or call that one's restart()")
+        if not isinstance(loop, VirtualLoop):
+            raise RuntimeError("call spawn() in the test's own event loop")
+        processes.append(process := Process(main, name, loop, etcd.cluster.network, etcd._log))  # noqa: SLF001 # not API
+        return process
+
     def logs(self) -> str:
         """Return the last 1,000 log lines of the members, interleaved with the injected faults."""
         return self._etcd.logs()
@@ -128,8 +165,6 @@ class AioVirtualEtcd:
             raise TypeError(f"expected an async function, as in `run(main)`, not {main!r}")
         with ExitStack() as stack:
             stack.enter_context(seeded_scheduler(self._seed))
-            stack.callback(random.setstate, random.getstate())
-            random.seed(self._seed)
             loop = stack.enter_context(VirtualLoop(self._seed).running())
             stack.enter_context(
                 SimulatedClients(loop, partial(self._client_defaults, loop), self._allow_hosts).enforced()
@@ -141,6 +176,8 @@ class AioVirtualEtcd:
             if loop.failure is not None:
                 raise loop.failure
             self._runner = GuestRunner(loop.guest)
+            stack.enter_context(self._clocks.installed(loop))
+            self._etcd._logs.begin_test(self._clocks.log_time)  # noqa: SLF001 # not API
             return Program(loop, main()).run(overrun)
 
     async def _run_cluster(
@@ -166,14 +203,16 @@ class AioVirtualEtcd:
 
     def _client_defaults(self, loop: VirtualLoop) -> dict[str, Any]:
         own = random.Random(loop.random.random())  # noqa: S311 # reproducible by design
-        name = next(self._etcd._client_names)  # noqa: SLF001 # not API
-        return {"open_stream": partial(self._dial, name), "transport": "grpc", "random": own}
+        run = OWNER.get()
+        name = next(self._etcd._client_names) if run is None else run.network_name  # noqa: SLF001 # not API
+        return {"open_stream": partial(self._dial, name, run), "transport": "grpc", "random": own}
 
-    async def _dial(self, name: str, endpoint: Endpoint) -> trio.abc.Stream:
+    async def _dial(self, name: str, run: Run | None, endpoint: Endpoint) -> trio.abc.Stream:
         url, urls = endpoint.url, self._etcd.endpoints
         if url not in urls:
             url = urls[self._aliases.setdefault(url, len(self._aliases)) % len(urls)]
-        stream = await self._etcd._dial(name, url)  # noqa: SLF001 # not API
+        dial = partial(self._etcd._dial, name, url)  # noqa: SLF001 # not API
+        stream = await (dial() if run is None else run.dial(dial))
         if endpoint.tls:
             vars(stream)["protocol"] = "h2"  # TLS is not simulated, but the client checks the result of its handshake
         return stream

@@ -1,0 +1,185 @@
+"""The clocks and UUIDs that a program sees on virtual time, and that everyone else keeps."""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import copy
+import logging
+import queue
+import random
+import threading
+import time
+import uuid
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import partial
+from time import monotonic
+
+import freezegun
+import pytest
+import time_machine
+import trio
+
+from trioetcd.testing.aio_virtual import AioVirtualEtcd
+
+pytestmark = pytest.mark.etcd(size=1)
+
+PAST = "2001-01-01T00:00Z"
+
+
+class Timer:
+    plain = time.monotonic
+    static = staticmethod(time.perf_counter)
+
+    def __init__(self, clock=time.monotonic, *, keyword=time.monotonic):
+        self.clock, self.keyword = clock, keyword
+
+
+@dataclass(slots=True, frozen=True)
+class Stamp:
+    clock: object = time.monotonic
+    at: float = field(default_factory=time.monotonic)
+
+
+def closure(clock):
+    return lambda: clock()  # noqa: PLW0108 # the closure is the subject
+
+
+TIMER, STAMP, NOW, CLOSURE = Timer(), Stamp(), datetime.now, closure(time.monotonic)
+TABLE, PARTIAL = {"clock": time.monotonic}, partial(Timer, clock=time.monotonic)
+
+
+def holders():
+    own = (TIMER.clock, Timer().clock, Timer().keyword, TIMER.plain, TIMER.static, STAMP.clock, PARTIAL().clock)
+    return [*own, TABLE["clock"], monotonic, time.monotonic, time.perf_counter]
+
+
+def readings():
+    in_ns = [clock() / 1e9 for clock in (time.monotonic_ns, time.perf_counter_ns, time.time_ns)]
+    return [*(clock() for clock in (*holders(), CLOSURE, time.time)), Stamp().at, NOW(UTC).timestamp(), *in_ns]
+
+
+def assert_advanced(first, last, seconds):
+    assert all(seconds <= new - old < seconds + 0.01 for old, new in zip(first, last, strict=True))
+
+
+def test_clocks_start_at_the_real_ones_and_follow_the_loop():
+    async def main():
+        first = readings()
+        await asyncio.sleep(20)
+        return first, await asyncio.to_thread(readings)
+
+    before = readings()
+    first, last = AioVirtualEtcd(1).run(main)
+    assert all(old <= new for old, new in zip(before, first, strict=True))
+    assert_advanced(first, last, 20)
+
+
+@pytest.mark.etcd(start=PAST)
+async def test_a_trio_program_has_the_same_clocks(virtual_etcd):
+    first = readings()
+    await trio.sleep(19.5)
+    time.sleep(0.5)  # noqa: ASYNC251 # the subject of the test
+    assert_advanced(first, readings(), 20)
+    assert datetime.now(UTC).year == 2001
+    assert random.random() == random.Random(0).random()
+
+
+@pytest.mark.parametrize("ending", [KeyError, TimeoutError, KeyboardInterrupt])
+def test_the_real_clocks_are_back_however_a_run_ends(ending):
+    async def main():
+        kept.append(time.monotonic)
+        await asyncio.to_thread(time.sleep, 1)
+        if ending is KeyError:
+            raise KeyError
+        if ending is KeyboardInterrupt:
+            _thread.interrupt_main()
+        await asyncio.Event().wait()
+
+    def state():
+        return holders(), time.sleep, uuid.os, asyncio.all_tasks, time_machine.escape_hatch.is_travelling()
+
+    before, kept, began = state(), [], time.time()
+    with pytest.raises(ending):
+        AioVirtualEtcd(1, start=PAST).run(main, seconds=2)
+    assert state() == before
+    assert began <= time.time() <= datetime.now(UTC).timestamp() + 0.001
+    assert time.monotonic() <= copy.deepcopy(kept[0])() <= time.monotonic()
+
+
+@pytest.mark.etcd(start=PAST)
+async def test_other_threads_and_real_waits_keep_real_time(virtual_etcd_aio):
+    years = [datetime.now(UTC).year]
+    thread = threading.Thread(target=lambda: years.append(datetime.now(UTC).year))
+    thread.start()
+    thread.join()
+    assert years[0] == 2001 < years[1]
+    with pytest.raises(queue.Empty):
+        queue.Queue().get(timeout=0.01)
+
+
+async def test_a_sleep_in_a_thread_delays_only_its_caller(virtual_etcd_aio):
+    first = readings()
+    slow = asyncio.create_task(asyncio.to_thread(lambda: time.sleep(20) or readings()))
+    await asyncio.sleep(19)
+    assert not slow.done()
+    assert_advanced(first, await slow, 20)
+    assert_advanced(first, readings(), 20)
+    with pytest.raises(ValueError, match="negative"):
+        await asyncio.to_thread(time.sleep, -1)
+
+
+async def test_a_blocking_sleep_stops_the_loop_but_not_the_renewals(virtual_etcd_aio):
+    async with virtual_etcd_aio.connect() as client, client.lock("job", ttl=3) as lock:
+        timer, first = asyncio.ensure_future(asyncio.sleep(1)), readings()
+        time.sleep(5)  # noqa: ASYNC251 # the subject of the test
+        assert_advanced(first, readings(), 5)
+        assert not timer.done()
+        assert (await client.txn(compare=[lock.guard])).succeeded
+
+
+@pytest.mark.slow
+async def test_a_busy_wait_ends(virtual_etcd_aio):
+    end = time.monotonic() + 60
+    while time.monotonic() < end:
+        pass
+
+
+def test_a_seed_and_a_start_repeat_times_and_ids_at_any_log_level(caplog):
+    async def main():
+        logging.getLogger("program").info("working")
+        await asyncio.sleep(1)
+        return time.time(), uuid.uuid4(), await asyncio.to_thread(uuid.uuid4)
+
+    first = AioVirtualEtcd(1, start=PAST).run(main)
+    caplog.set_level(logging.INFO)
+    assert AioVirtualEtcd(1, start=PAST).run(main) == first
+    assert len({*first[1:], *AioVirtualEtcd(1, seed=1).run(main)[1:], uuid.uuid4()}) == 5
+
+
+@pytest.mark.etcd(real_clocks=True)
+async def test_real_clocks_can_be_kept(virtual_etcd_aio):
+    first = readings()
+    await virtual_etcd_aio.advance(86_400)
+    assert all(new - old < 86_400 for old, new in zip(first, readings(), strict=True))
+
+
+@pytest.mark.parametrize("mock", [freezegun.freeze_time, partial(time_machine.travel, tick=False)])
+def test_a_wall_clock_that_is_already_mocked_stays_so(mock):
+    async def main():
+        await asyncio.sleep(5)
+        return time.time()
+
+    etcd = AioVirtualEtcd(1)
+    with mock(moment := datetime.fromisoformat(PAST)):
+        expected = moment.timestamp()
+        assert etcd.run(main) == expected
+
+
+@pytest.mark.parametrize(
+    "options", [{"start": "2030-01-01"}, {"start": "soon"}, {"start": 5}, {"start": PAST, "real_clocks": True}]
+)
+def test_a_bad_start_is_refused(options):
+    with pytest.raises(ValueError, match="start"):
+        AioVirtualEtcd(1, **options)

@@ -1,0 +1,173 @@
+"""One run of a spawned process, from its start to its end.
+
+A context variable assigns each task, callback and client to the run that caused it. A frozen run keeps its callbacks
+until it thaws. A crashed one keeps them until the test has ended, because Python cannot discard a coroutine without
+running its `finally` blocks.
+
+The Trio side of a client cannot be stopped, so the network holds its traffic instead, and it notices a lost lease
+during the freeze. A real client's thread notices that only after the thaw, and races with the program's overdue timers.
+So the callbacks of the clients wait in a second queue, and follow the others after a lag.
+"""
+
+# ruff: noqa: SLF001 # the network's hooks are not for its users
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, Final, Literal
+from weakref import WeakSet
+
+from trioetcd.client.thread import TrioThread
+from trioetcd.testing.aio.guest import Guest
+from trioetcd.testing.network import PROCESS_PREFIX, MemoryNetwork, MemoryStream
+
+Cause = Literal["timer", "client", "program"]
+
+OWNER: Final[ContextVar[Run | None]] = ContextVar("the run of a spawned process", default=None)
+
+_REACTION_SECONDS: Final = 1.0
+"""A crash may have kept a run from retrieving the error of a task that failed within this time before it stopped."""
+
+
+class Step:
+    """A callback of a run. The loop calls this object in its place."""
+
+    def __init__(self, run: Run, cause: Cause, callback: Callable[..., object], context: Context | None) -> None:
+        self.cause = cause
+        self.context = copy_context() if context is None else context
+        self.handle: asyncio.Handle | None = None  # the program may cancel it while the step is held
+        self.callback = callback
+        self.args: tuple[object, ...] = ()
+        self._run = run
+
+    def __call__(self, *args: object) -> None:
+        self.args = args
+        if not self._run.hold(self):
+            self.handle = None  # which refers to this object
+            self.callback(*args)
+
+    def __repr__(self) -> str:
+        return repr(self.callback)
+
+
+class Run:
+    """The tasks, callbacks and clients of a process, and whether they may run.
+
+    Attributes:
+        before_step: called before each callback, and may stop the run.
+    """
+
+    def __init__(self, name: str, loop: asyncio.AbstractEventLoop, guest: Guest, network: MemoryNetwork) -> None:
+        self.network_name = PROCESS_PREFIX + name
+        self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
+        self.clients: list[TrioThread] = []
+        self.is_stopped = self.has_crashed = False
+        self.before_step: Callable[[Cause], None] = lambda _: None
+        self._loop, self._guest, self._network = loop, guest, network
+        self._stopped_at = 0.0
+        self._held: deque[Step] = deque()
+        self._held_from_clients: list[Step] = []
+        self._recently_ended: deque[tuple[float, asyncio.Future[Any]]] = deque()
+
+    @property
+    def holds_lease(self) -> bool:
+        """True inside a lock, an election or another block with a lease."""
+        return any(client.loop.leased for client in self.clients)
+
+    @property
+    def holds_client_steps(self) -> bool:
+        return self.is_stopped or bool(self._held_from_clients)
+
+    def context(self, base: Context | None = None) -> Context:
+        context = Context() if base is None else base.copy()
+        context.run(OWNER.set, self)
+        return context
+
+    def add_task(self, task: asyncio.Task[Any]) -> None:
+        self.tasks.add(task)
+        task.add_done_callback(self._note_end, context=Context())
+
+    def add_client(self, client: TrioThread) -> None:
+        self.clients = [*(one for one in self.clients if not one.stopped.is_done), client]
+
+    async def dial(self, open_stream: Callable[[], Awaitable[MemoryStream]]) -> MemoryStream:
+        if not self.has_crashed:
+            stream = await open_stream()
+            if not self.has_crashed:
+                return stream
+            stream.reset()  # type: ignore[unreachable] # it has crashed meanwhile
+        raise ConnectionResetError("the process has crashed")
+
+    def hold(self, step: Step) -> bool:
+        """Keep a step for later if the run is stopped, or if earlier steps still wait."""
+        if not self.is_stopped and not self._held:
+            self.before_step(step.cause)
+        if is_held := self.is_stopped or bool(self._held):
+            self._held.append(step)
+        return is_held
+
+    def hold_from_client(self, step: Step) -> None:
+        self._held_from_clients.append(step)
+
+    def freeze(self) -> None:
+        if not self.has_crashed:
+            self._stop()
+            self._network._freeze_process(self.network_name)
+
+    def thaw(self, client_lag_seconds: float) -> None:
+        self._network._thaw_process(self.network_name)
+        self._guest.start_soon(self._network._deliver_late, self.network_name)
+        self.release(client_lag_seconds)
+
+    def crash(self) -> None:
+        """The clients try to revoke their leases when they stop, but can no longer reach the cluster."""
+        if self.has_crashed:  # its name on the network may belong to a later run
+            return
+        self._stop()
+        self.has_crashed = True
+        self._network._reset_process(self.network_name)
+        self._network._thaw_process(self.network_name)
+        for client in self.clients:
+            client.loop.calls.cancel_scope.cancel()
+
+    def release(self, client_lag_seconds: float = 0) -> None:
+        """Let the callbacks run again."""
+        self.is_stopped = False
+        self._loop.call_soon(self._run_held, context=Context())
+        self._loop.call_later(client_lag_seconds, self._run_held_from_clients, context=Context())
+
+    def forgive_recent_errors(self) -> None:
+        for at, task in self._recently_ended:
+            if at >= self._stopped_at - _REACTION_SECONDS:
+                task.exception()
+
+    def _stop(self) -> None:
+        if not self.is_stopped:
+            self.is_stopped, self._stopped_at = True, self._loop.time()
+
+    def _note_end(self, task: asyncio.Future[Any]) -> None:
+        now, ended = self._loop.time(), self._recently_ended
+        if not task.cancelled():
+            ended.append((now, task))
+        while ended and not self.is_stopped and ended[0][0] < now - _REACTION_SECONDS:
+            ended.popleft()
+
+    def _run_held_from_clients(self) -> None:
+        if not self.is_stopped:
+            self._held += self._held_from_clients
+            self._held_from_clients = []
+            self._run_held()
+
+    def _run_held(self) -> None:
+        """Scheduling them again would put them behind the callbacks that are ready now."""
+        while self._held and not self.is_stopped:
+            step = self._held.popleft()
+            handle, step.handle = step.handle, None
+            if handle is None or not handle.cancelled():
+                try:
+                    step.context.run(step.callback, *step.args)
+                except Exception as error:  # noqa: BLE001 # reported as the loop would
+                    self._loop.call_exception_handler({"message": f"Exception in {step!r}", "exception": error})

@@ -1,0 +1,129 @@
+"""Runs the calls of `run_in_executor` and `asyncio.to_thread` on virtual time.
+
+A call runs in a real thread while the simulation stands still. Its outcome arrives later, by as much as it has slept in
+`time.sleep`, and by up to a millisecond more. Suspending it at each sleep would let faults land inside it, but any lock
+that it held would then block the next call for good.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import threading
+from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
+from random import Random
+from typing import Any, Final, NoReturn
+from weakref import WeakKeyDictionary, WeakSet
+
+from trioetcd.testing.aio.runs import OWNER, Run
+
+_CALL_SECONDS: Final = 0.001
+"""The longest that a call takes on virtual time, besides its sleeps."""
+_REAL_SECONDS_MAX: Final = 10.0
+_INTERPRETER_POOLS: Final = getattr(concurrent.futures, "InterpreterPoolExecutor", ())  # new in Python 3.14
+
+
+class Threads:
+    """The calls in threads of one event loop.
+
+    Attributes:
+        is_calling: True while the loop waits for a call.
+        worker: the thread of that call, if it sees the virtual clocks.
+        slept_seconds: how far that call is ahead of the loop.
+        unfinished: the calls whose outcome has not arrived, in order, each with its process.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, random: Random, refuse: Callable[[str], NoReturn]) -> None:
+        self.default_executor: Executor | None = None
+        self.is_calling = False
+        self.worker: int | None = None
+        self.slept_seconds = 0.0
+        self.unfinished: dict[asyncio.Future[Any], Run | None] = {}
+        self._loop, self._random, self._refuse = loop, random, refuse
+        self._known = WeakSet(threading.enumerate())
+        self._busy_until: WeakKeyDictionary[Executor, list[float]] = WeakKeyDictionary()  # of each busy worker
+
+    def foreign(self) -> list[threading.Thread]:
+        """Return the running threads that have started since the loop was created, other than by an executor."""
+        return [one for one in threading.enumerate() if one not in self._known]
+
+    def submit(self, executor: Executor | None, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        late: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        run = OWNER.get()
+
+        def start() -> None:
+            if run is not None and run.has_crashed:
+                late.cancel()
+                return
+            job = self._call(pool, function, args)
+            self._loop.call_at(self._reserve_worker(pool), _deliver, job, late)
+
+        pool = executor or self.default_executor
+        if run is None or executor is not None:  # the caller may shut down its own executor next
+            start()
+        else:
+            self._loop.call_later(0, start)  # a process can stop between its last check and the call
+        future = asyncio.wrap_future(late, loop=self._loop)
+        self.unfinished[future] = run
+        future.add_done_callback(self.unfinished.pop)
+        return future
+
+    def _call(
+        self, executor: Executor | None, function: Callable[..., Any], args: tuple[Any, ...]
+    ) -> concurrent.futures.Future[Any]:
+        def work() -> object:
+            self.worker = threading.get_ident()
+            return function(*args) if run is None else run.context().run(function, *args)
+
+        run, earlier_threads = OWNER.get(), set(threading.enumerate())
+        self.is_calling, self.slept_seconds = True, 0.0
+        try:
+            if executor is None:
+                job = _in_daemon_thread(work)
+            elif isinstance(executor, ThreadPoolExecutor) and not isinstance(executor, _INTERPRETER_POOLS):
+                job = executor.submit(work)
+            else:  # it may pickle the function
+                job = executor.submit(function, *args)
+            concurrent.futures.wait([job], _REAL_SECONDS_MAX)
+        finally:
+            self.is_calling, self.worker = False, None
+            self._known.update(set(threading.enumerate()) - earlier_threads)
+        if not job.done():
+            self._refuse(
+                f"a call in a thread has not returned after {_REAL_SECONDS_MAX:g} real seconds; virtual time "
+                "stands still during it, so it must not wait for the event loop or for another such call"
+            )
+        return job
+
+    def _reserve_worker(self, executor: Executor | None) -> float:
+        """Return when the latest call ends. Programs rely on the order of an executor that has a single worker."""
+        now, seconds = self._loop.time(), self.slept_seconds + self._random.uniform(0, _CALL_SECONDS)
+        if executor is None or (workers := getattr(executor, "_max_workers", None)) is None:
+            return now + seconds
+        busy = self._busy_until[executor] = sorted(at for at in self._busy_until.get(executor, ()) if at > now)
+        busy.append((busy.pop(0) if len(busy) >= workers else now) + seconds)
+        return busy[-1]
+
+
+def _deliver(job: concurrent.futures.Future[Any], late: concurrent.futures.Future[Any]) -> None:
+    if not late.set_running_or_notify_cancel():
+        return
+    if (error := job.exception()) is None:
+        late.set_result(job.result())
+    else:
+        late.set_exception(error)
+
+
+def _in_daemon_thread(function: Callable[[], object]) -> concurrent.futures.Future[Any]:
+    """A pool's thread that is stuck would keep pytest from exiting."""
+    job: concurrent.futures.Future[Any] = concurrent.futures.Future()
+
+    def run() -> None:
+        try:
+            job.set_result(function())
+        except BaseException as error:  # noqa: BLE001 # raised in the caller's task
+            job.set_exception(error)
+
+    threading.Thread(target=run, name="trioetcd executor", daemon=True).start()
+    return job
