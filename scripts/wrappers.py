@@ -3,7 +3,7 @@
 Run `python -m scripts.wrappers` after changing a signature or a docstring there. A test checks the result.
 
 Every public method, property and annotated attribute gets a wrapper with the same signature and docstring, unless it is
-listed as internal or a hand-written base class defines it (see `trioetcd.client.facade`). Wrappers built at import time
+listed as internal or a hand-written base class defines it (see `trioetcd.client.bridge`). Wrappers built at import time
 would be less code, but editors, type checkers and `unittest.mock` cannot see them.
 """
 
@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trioetcd import client as trio_api
-from trioetcd.client import aio_runner, blocking_runner, facade
+from trioetcd.client.bridge import aio_runner, blocking_runner, facade
 
 CLASSES: Final = {
     "Client": {"attempts", "follower"},
@@ -81,11 +81,12 @@ from typing import Any, TypeVar, overload
 
 from trioetcd import client as trio_api
 from trioetcd.api import messages as m
-from trioetcd.client import Claim, LeaseId, OpenStream, Pair, Text, Tls, Value, facade, {module}_runner
-from trioetcd.client.{module}_runner import Items, Loss, Runner
+from trioetcd.client import Claim, LeaseId, OpenStream, Pair, Text, Tls, Value
+from trioetcd.client.bridge import facade, {module}_runner
+from trioetcd.client.bridge.{module}_runner import Items, Loss, Runner
 from trioetcd.client.operations.values import P, V
 from trioetcd.client.misuse import needs_with
-from trioetcd.client.thread import Handle
+from trioetcd.client.bridge.thread import Handle
 from trioetcd.client.transport.link import Transport
 
 __all__ = {names}

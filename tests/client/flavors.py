@@ -16,7 +16,7 @@ import trio
 
 from trioetcd import client as trio_api
 from trioetcd.client import aio, blocking
-from trioetcd.client.facade import Facade
+from trioetcd.client.bridge.facade import Facade
 
 Test = Callable[[], Coroutine[Any, Any, None]]
 Start = Callable[..., Awaitable[None]]

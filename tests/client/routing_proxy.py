@@ -8,8 +8,8 @@ import trio
 
 from tests.client.disturbances import Relay
 from tests.harness.calls import wait_for
-from trioetcd.client.blocking_runner import Runner
-from trioetcd.client.thread import TrioThread
+from trioetcd.client.bridge.blocking_runner import Runner
+from trioetcd.client.bridge.thread import TrioThread
 from trioetcd.client.transport.endpoints import parse_endpoints
 
 

@@ -15,7 +15,7 @@ import pytest
 from tests.client.flavors import Flavor, for_each_client
 from trioetcd import client as trio_api
 from trioetcd.client import LeaseLost, delete_op, put_op
-from trioetcd.client.thread import real_seconds
+from trioetcd.client.bridge.thread import real_seconds
 from trioetcd.testing.server import MemoryServer
 
 TURNS = {
@@ -105,7 +105,7 @@ async def test_a_lock_holder_cannot_write_after_a_process_pause_longer_than_the_
             async with client.lock("name", ttl=30) as lock:
                 # As after SIGSTOP and SIGCONT: the client's clock has moved, and its timers have not fired yet.
                 monkeypatch.setattr("trio._core._run.perf_counter", lambda: time.perf_counter() + 31)
-                monkeypatch.setattr("trioetcd.client.thread.real_seconds", lambda: real_seconds() + 31)
+                monkeypatch.setattr("trioetcd.client.bridge.thread.real_seconds", lambda: real_seconds() + 31)
                 await client.put("late", "write")
         assert await client.get_value("late") is None
         assert lock.lost

@@ -20,9 +20,10 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.client.flavors import FLAVORS, PATIENCE_SECONDS
 from tests.client.operations import CALLS, OPERATIONS
-from trioetcd.client import aio, blocking_runner
-from trioetcd.client.result import wait_any
-from trioetcd.client.thread import Block, TrioThread, Work
+from trioetcd.client import aio
+from trioetcd.client.bridge import blocking_runner
+from trioetcd.client.bridge.result import wait_any
+from trioetcd.client.bridge.thread import Hold, TrioThread, Work
 from trioetcd.testing.server import MemoryServer
 
 STEPS = ["queued", "running", "finished"]
@@ -41,15 +42,15 @@ def goals(monkeypatch):
     found = []
 
     def start(work, start=Work.start):
-        found.append((work.thread, [work.result, work.value] if isinstance(work, Block) else [work.result]))
+        found.append((work.thread, [work.result, work.value] if isinstance(work, Hold) else [work.result]))
         start(work)
 
-    def leave(block, *, has_failed, leave=Block.leave):
-        found.append((block.thread, [block.result]))
-        leave(block, has_failed=has_failed)
+    def leave(hold, *, has_failed, leave=Hold.leave):
+        found.append((hold.thread, [hold.result]))
+        leave(hold, has_failed=has_failed)
 
     monkeypatch.setattr(Work, "start", start)
-    monkeypatch.setattr(Block, "leave", leave)
+    monkeypatch.setattr(Hold, "leave", leave)
     return found
 
 

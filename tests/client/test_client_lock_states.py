@@ -15,7 +15,7 @@ import trio
 
 from tests.client.flavors import FLAVORS, for_each_client
 from trioetcd.client import LeaseLost, LockTimeout, Unavailable
-from trioetcd.client.blocking_runner import Runner
+from trioetcd.client.bridge.blocking_runner import Runner
 from trioetcd.client.operations import lease
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd

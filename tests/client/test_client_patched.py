@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from tests.client.late_answers import answer_when_cancelled
-from trioetcd.client import aio_runner
-from trioetcd.client.thread import TrioThread
+from trioetcd.client.bridge import aio_runner
+from trioetcd.client.bridge.thread import TrioThread
 
 UNDER_EVENTLET = """
 {before}

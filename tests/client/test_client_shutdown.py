@@ -25,7 +25,7 @@ HOLDERS = {
 
 @pytest.fixture
 def etcd(monkeypatch):
-    monkeypatch.setattr("trioetcd.client.thread._EVICTION_SECONDS", PATIENCE_SECONDS, raising=False)
+    monkeypatch.setattr("trioetcd.client.bridge.thread._EVICTION_SECONDS", PATIENCE_SECONDS, raising=False)
     with MemoryServer() as server:
         yield server
 
@@ -89,7 +89,7 @@ def test_the_lease_of_a_thread_that_does_not_leave_its_lock_is_left_to_expire(et
             entered.set()
             closed.wait(PATIENCE_SECONDS)
 
-    monkeypatch.setattr("trioetcd.client.thread._EVICTION_SECONDS", 0.05, raising=False)
+    monkeypatch.setattr("trioetcd.client.bridge.thread._EVICTION_SECONDS", 0.05, raising=False)
     entered, closed = threading.Event(), threading.Event()
     with ThreadPoolExecutor(1) as pool:
         with etcd.connect() as client:

@@ -117,7 +117,7 @@ def in_coroutine(block):
 
 def assert_nothing_is_held(client):
     def is_clean():
-        if client.runner.thread.loop.blocks.child_tasks:
+        if client.runner.thread.loop.holds.child_tasks:
             return None
         return all(not pair.lease for pair in client.get("", prefix=True).kvs) or None
 

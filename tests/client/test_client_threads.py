@@ -13,8 +13,9 @@ import pytest
 
 from tests.client.late_answers import answer_when_cancelled
 from trioetcd import client as trio_api
-from trioetcd.client import aio, aio_runner, blocking, blocking_runner
-from trioetcd.client.thread import TrioThread
+from trioetcd.client import aio, blocking
+from trioetcd.client.bridge import aio_runner, blocking_runner
+from trioetcd.client.bridge.thread import TrioThread
 from trioetcd.testing.server import MemoryServer
 
 

@@ -10,7 +10,7 @@ from trio.testing import assert_checkpoints
 
 from trioetcd.client import blocking, put_op
 from trioetcd.client.blocks import SLICE_SECONDS
-from trioetcd.client.thread import Block
+from trioetcd.client.bridge.thread import Hold
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
 
@@ -38,6 +38,6 @@ def test_a_buffered_event_does_not_check_the_other_watches(monkeypatch):
         client.txn(success=PUTS)
         next(watch)
         checked = []
-        monkeypatch.setattr(Block, "may_have_ended", lambda block: checked.append(block))  # noqa: PLW0108 # a method
+        monkeypatch.setattr(Hold, "may_have_ended", lambda hold: checked.append(hold))  # noqa: PLW0108 # a method
         assert next(watch).kv.key == b"k1"
         assert len(checked) <= 1, "only the client's own block"

@@ -12,7 +12,7 @@ from scripts import wrappers
 from tests.client.flavors import for_each_client
 from trioetcd import client as trio_api
 from trioetcd.client import aio, blocking, put_op
-from trioetcd.client.thread import Work
+from trioetcd.client.bridge.thread import Work
 from trioetcd.testing.server import MemoryServer
 
 KEYS = [b"k/%03d" % number for number in range(100)]

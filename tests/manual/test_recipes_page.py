@@ -16,7 +16,8 @@ import pytest
 import trioetcd.client
 from tests.harness.servers import REPOSITORY
 from tests.manual.programs import FENCED, URL, program_under, run
-from trioetcd.client import LeaseNotFound, Unavailable, aio, thread
+from trioetcd.client import LeaseNotFound, Unavailable, aio
+from trioetcd.client.bridge import thread
 from trioetcd.client.recipes import key_queue
 
 pytestmark = pytest.mark.slow

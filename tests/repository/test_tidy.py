@@ -43,7 +43,7 @@ BANS = (
             "cli/process/stop_requests.py",  # its signal handler outlives the event loop
             "tools/backup/stores/bucket.py",  # times the real uploads
             "client/operations/lease_clock.py",  # only the time of a suspend, and never in a simulation
-            "client/thread.py",  # the clock of the clients' own event loop
+            "client/bridge/thread.py",  # the clock of the clients' own event loop
             "storage/engine/leveldb.py",  # sleeps in a thread while LevelDB's own thread works
             "testing/clocks.py",  # replaces the clocks of a tested program
         ),
@@ -92,8 +92,18 @@ BANS = (
         "there is one thread, and Trio has it",
         owners=(
             *("production/wal_thread.py", "storage/engine/leveldb.py", "storage/engine/folder.py", "log/background.py"),
-            *("client/blocking_runner.py", "client/facade.py", "client/recipes/mirror.py", "client/thread.py"),
-            *("client/log.py", "client/result.py", "client/statements.py", "client/thread_lookups.py"),
+            *(
+                "client/bridge/blocking_runner.py",
+                "client/bridge/facade.py",
+                "client/recipes/mirror.py",
+                "client/bridge/thread.py",
+            ),
+            *(
+                "client/log.py",
+                "client/bridge/result.py",
+                "client/bridge/statements.py",
+                "client/bridge/thread_lookups.py",
+            ),
             "testing/simulation.py",  # keeps other threads from drawing the scheduler's random numbers
             *("testing/aio/loop.py", "testing/aio/clients.py", "testing/aio/guest.py", "testing/offline.py"),
             *("testing/aio/threads.py", "testing/clocks.py"),
@@ -103,7 +113,7 @@ BANS = (
         "asyncio.",
         "there is one loop, and it is Trio's",
         owners=(
-            *("client/aio_runner.py", "client/any_loop.py"),
+            *("client/bridge/aio_runner.py", "client/bridge/caller_tasks.py"),
             "testing/aio/",
         ),
     ),

@@ -9,7 +9,7 @@ from os import PathLike
 
 from trioetcd.client import Tls
 from trioetcd.client.aio import Client
-from trioetcd.client.aio_runner import open_client
+from trioetcd.client.bridge.aio_runner import open_client
 from trioetcd.client.misuse import needs_with
 from trioetcd.embed import member
 

@@ -20,8 +20,8 @@ from functools import cached_property
 from typing import Any, Final, NoReturn, Self
 
 from trioetcd.client import Endpoint, simulation
+from trioetcd.client.bridge.thread import Hold, TrioThread, Work
 from trioetcd.client.log import THREAD
-from trioetcd.client.thread import Block, TrioThread, Work
 
 MEMORY_SERVER_PORTS: Final[set[int]] = set()
 """Each `MemoryServer` lists its ports here while it runs."""
@@ -66,7 +66,7 @@ class Offline:
             self._check(endpoint.host, endpoint.port)
 
     def check_call(self, work: Work[Any]) -> None:
-        is_opening = isinstance(work, Block) and work.outlives_others
+        is_opening = isinstance(work, Hold) and work.outlives_others
         is_real = type(work.thread) is TrioThread  # simulated clients have a subclass
         if is_real and not is_opening and (client := work.thread.loop.client) is not None:
             self.check_endpoints(client._channel.endpoints)  # noqa: SLF001 # not API

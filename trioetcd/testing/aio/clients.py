@@ -13,9 +13,10 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NoReturn, Self
 
-from trioetcd.client import aio_runner, connect
-from trioetcd.client.result import CLOSED, Result
-from trioetcd.client.thread import Block, TrioThread, Work, serve
+from trioetcd.client import connect
+from trioetcd.client.bridge import aio_runner
+from trioetcd.client.bridge.result import CLOSED, Result
+from trioetcd.client.bridge.thread import Hold, TrioThread, Work, serve
 from trioetcd.testing.aio.guest import Guest
 from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.aio.runs import OWNER
@@ -50,11 +51,11 @@ class GuestRunner(aio_runner.Runner):
         super().__init__(_GuestThread(guest))
         self._guest = guest
 
-    def _check(self, block: Block[Any]) -> None:
+    def _check(self, hold: Hold[Any]) -> None:
         """The base class blocks until an interrupted block has exited, which needs the guest to run."""
-        block.raise_if_lost()
-        self._guest.run_until(lambda: block.result.is_done or not block.interrupted.is_done)
-        super()._check(block)
+        hold.raise_if_lost()
+        self._guest.run_until(lambda: hold.result.is_done or not hold.interrupted.is_done)
+        super()._check(hold)
 
 
 class SimulatedClients(Offline):

@@ -20,7 +20,7 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final, Literal
 from weakref import WeakSet
 
-from trioetcd.client.thread import TrioThread
+from trioetcd.client.bridge.thread import TrioThread
 from trioetcd.testing.aio.guest import Guest
 from trioetcd.testing.network import PROCESS_PREFIX, MemoryNetwork, MemoryStream
 

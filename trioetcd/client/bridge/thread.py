@@ -2,7 +2,7 @@
 
     caller's thread                  Trio thread
     Work(thread, function).start()   a task runs the function and stores its outcome in `result`
-    Block(thread, context).start()   a task enters the context, stores its `value`, and stays inside until `leave`
+    Hold(thread, context).start()    a task enters the context, stores its `value`, and stays inside until `leave`
 
 Construction and `start` are separate steps, and `cancel` is valid at any point after construction. A caller that is
 interrupted by Ctrl-C can therefore always cancel the operation and learn its outcome.
@@ -32,9 +32,9 @@ import trio
 
 from trioetcd.client import log, simulation
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Actor, EnclosingLease
+from trioetcd.client.bridge.result import CLOSED, Result, wait_any
+from trioetcd.client.bridge.thread_lookups import ThreadPerLookup
 from trioetcd.client.misuse import unguarded
-from trioetcd.client.result import CLOSED, Result, wait_any
-from trioetcd.client.thread_lookups import ThreadPerLookup
 from trioetcd.client.transport import tracing
 
 T = TypeVar("T")
@@ -118,7 +118,7 @@ class Work(Generic[T]):
         except Exception as error:  # noqa: BLE001 # raised in the caller's thread
             self.result.finish(error)
         finally:
-            del self._function  # a block's function refers back to the block
+            del self._function  # a hold's function refers back to the hold
             self.result.finish()
 
 
@@ -126,15 +126,15 @@ class _BlockFailed(Exception):
     """Raised inside a context whose block failed in the caller's thread."""
 
 
-class Block(Work[None], Generic[T]):
+class Hold(Work[None], Generic[T]):
     """An async context manager that stays entered while another thread runs its block.
 
     Attributes:
         value: set once the context has been entered.
         interrupted: set if the context cancels its block, for example because a lease was lost.
-        evicted: set if the client is closing, and waits for the `occupant` to leave.
+        evicted: set if the client is closing, and waits for the `caller` to leave.
         result: done once the context has exited, or could not be entered.
-        occupant: the caller that runs a `with` block, if there is one.
+        caller: the thread or task that runs the block. A lock from `acquire` has none.
         pinned: an object that must not be garbage-collected while the context is entered.
     """
 
@@ -147,14 +147,14 @@ class Block(Work[None], Generic[T]):
         has_deadline: bool = False,
         pinned: object = None,
     ) -> None:
-        """With `outlives_others`, the context exits after all other blocks, which need it to revoke their leases."""
+        """With `outlives_others`, the context exits after all other holds, which need it to revoke their leases."""
         super().__init__(thread, self._stay, has_deadline=has_deadline)
-        self._nursery = thread.loop.clients if outlives_others else thread.loop.blocks
+        self._nursery = thread.loop.clients if outlives_others else thread.loop.holds
         self.outlives_others = outlives_others
         self.value: Result[T] = Result()
         self.interrupted: Result[None] = Result()
         self.evicted: Result[None] = Result()
-        self.occupant: Actor | None = None
+        self.caller: Actor | None = None
         self.pinned = pinned
         self._context = unguarded(context)
         self._leases: tuple[EnclosingLease, ...] = ()
@@ -233,7 +233,7 @@ class Block(Work[None], Generic[T]):
         try:
             await self._leaving.wait()
             if self.outlives_others:
-                await self.thread.loop.exit_blocks(self.occupant)
+                await self.thread.loop.exit_holds(self.caller)
         except trio.Cancelled:
             self.interrupted.set(None)
             raise
@@ -248,10 +248,10 @@ class Handle(Generic[T]):
     """
 
     def __init__(
-        self, value: T, *, recreate: Callable[[], Handle[T]] | None = None, block: Block[Any] | None = None
+        self, value: T, *, recreate: Callable[[], Handle[T]] | None = None, hold: Hold[Any] | None = None
     ) -> None:
         self.value = value
-        self.block = block
+        self.hold = hold
         self._recreate = recreate
         self._pid = os.getpid()
         # Keyed by process ID: a lock may have been held by another thread at the time of the fork.
@@ -263,8 +263,8 @@ class Handle(Generic[T]):
         return self._pid != os.getpid()
 
     def part(self, name: str) -> Handle[Any]:
-        """Return a handle for an attribute of the object, which belongs to the same process and block."""
-        part = Handle(getattr(self.value, name), block=self.block)
+        """Return a handle for an attribute of the object, which belongs to the same process and hold."""
+        part = Handle(getattr(self.value, name), hold=self.hold)
         part._pid = self._pid
         return part
 
@@ -358,13 +358,13 @@ def current_thread() -> Actor:
 class _Loop:
     """The event loop of a Trio thread, with its nurseries from the outside in."""
 
-    def __init__(self, clients: trio.Nursery, calls: trio.Nursery, blocks: trio.Nursery) -> None:
+    def __init__(self, clients: trio.Nursery, calls: trio.Nursery, holds: trio.Nursery) -> None:
         self.token = trio.lowlevel.current_trio_token()
         self.clock = trio.lowlevel.current_clock()
-        self.clients, self.calls, self.blocks = clients, calls, blocks
-        self.blocks_exited = trio.Event()
-        self.leased: dict[Block[Any], None] = {}
-        """The entered blocks that have a lease."""
+        self.clients, self.calls, self.holds = clients, calls, holds
+        self.holds_exited = trio.Event()
+        self.leased: dict[Hold[Any], None] = {}
+        """The entered holds that have a lease."""
         self.is_closing = False
         self.client: Any = None
         """The Trio client while it is open, so that a simulation can check the addresses of a call."""
@@ -379,20 +379,20 @@ class _Loop:
         else:
             self.calls.cancel_scope.cancel()
 
-    async def exit_blocks(self, closer: Actor | None) -> None:
-        """End all blocks, including later ones, and wait for their cleanup."""
+    async def exit_holds(self, closer: Actor | None) -> None:
+        """End all holds, including later ones, and wait for their cleanup."""
         await self._evict(closer)
-        self.blocks.cancel_scope.cancel()
-        await self.blocks_exited.wait()
+        self.holds.cancel_scope.cancel()
+        await self.holds_exited.wait()
 
     async def _evict(self, closer: Actor | None) -> None:
         self.is_closing = True
-        occupied = [one for one in self.leased if one.occupant and one.occupant != closer and one.occupant.is_running()]
+        in_use = [one for one in self.leased if one.caller and one.caller != closer and one.caller.is_running()]
         with trio.move_on_after(_EVICTION_SECONDS):
             async with trio.open_nursery() as nursery:
-                for block in occupied:
-                    block.evicted.set(None)
-                    nursery.start_soon(block.wait_left)
+                for hold in in_use:
+                    hold.evicted.set(None)
+                    nursery.start_soon(hold.wait_left)
 
 
 def _refuse_green_threads() -> None:
@@ -441,10 +441,10 @@ async def serve(ready: Result[_Loop], stopped: Result[None]) -> None:
     async with trio.open_nursery() as clients:
         try:
             async with trio.open_nursery() as calls:
-                async with trio.open_nursery() as blocks:
-                    ready.set(loop := _Loop(clients, calls, blocks))
+                async with trio.open_nursery() as holds:
+                    ready.set(loop := _Loop(clients, calls, holds))
                     await trio.sleep(math.inf)
-                loop.blocks_exited.set()
+                loop.holds_exited.set()
                 await trio.sleep(math.inf)
         finally:
             clients.cancel_scope.cancel()

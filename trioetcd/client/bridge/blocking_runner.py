@@ -1,4 +1,4 @@
-"""The hand-written part of the blocking client. See `facade` for the layers."""
+"""The hand-written part of the blocking client."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ import trio
 from trioetcd import client as trio_api
 from trioetcd.api import messages as m
 from trioetcd.client import log
-from trioetcd.client.any_loop import keep_task
 from trioetcd.client.blocks import CLEANUP_SECONDS, Actor
-from trioetcd.client.decorators import F, decorate
-from trioetcd.client.facade import (
-    Entry,
+from trioetcd.client.bridge.blocking_blocks import FacadeBlock, HoldBlock, Waiter
+from trioetcd.client.bridge.caller_tasks import keep_task
+from trioetcd.client.bridge.facade import (
+    BlockRecord,
     Facade,
     LeaseFacade,
     LossFacade,
@@ -30,14 +30,14 @@ from trioetcd.client.facade import (
     Stream,
     ThreadAcquisition,
 )
+from trioetcd.client.bridge.result import CLOSED, Result, wait_any
+from trioetcd.client.bridge.statements import if_cut_short, tracked_exit
+from trioetcd.client.bridge.thread import Handle, Hold, TrioThread, Work, current_thread
+from trioetcd.client.decorators import F, decorate
 from trioetcd.client.misuse import NotAsync
-from trioetcd.client.occupancy import Lasting, Occupancy, Waiter
 from trioetcd.client.operations.values import V
 from trioetcd.client.recipes.mirror import Follower
 from trioetcd.client.recipes.transaction import Attempts
-from trioetcd.client.result import CLOSED, Result, wait_any
-from trioetcd.client.statements import if_cut_short, tracked_exit
-from trioetcd.client.thread import Block, Handle, TrioThread, Work, current_thread
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -118,27 +118,27 @@ class Runner(Waiter):
 
     def hold(
         self, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False, commits: bool = False
-    ) -> Occupancy[T]:
+    ) -> HoldBlock[T]:
         """Keep an async context entered during the block."""
-        block = Block(self.thread, context, outlives_others=outlives_others, has_deadline=self.has_deadline)
-        return Occupancy(self, block, commits=commits)
+        hold = Hold(self.thread, context, outlives_others=outlives_others, has_deadline=self.has_deadline)
+        return HoldBlock(self, hold, commits=commits)
 
-    def enter(self, block: Block[Any]) -> None:
+    def enter(self, hold: Hold[Any]) -> None:
         self.refuse_own_thread()
         keep_task()
-        if not (block.is_settled or self._start_and_wait(block, block.value)):
+        if not (hold.is_settled or self._start_and_wait(hold, hold.value)):
             self.raise_cancelled()
-        if block.result.error is not None:
+        if hold.result.error is not None:
             self.check_blocks()  # an interrupted block is the likely cause
-        block.entered()
+        hold.entered()
 
-    def exit_seconds(self, block: Block[Any], error: BaseException | None) -> float | None:
+    def exit_seconds(self, hold: Hold[Any], error: BaseException | None) -> float | None:
         # A finalizer that closes a generator may have interrupted code whose locks the Trio thread needs.
-        is_hurried = isinstance(error, GeneratorExit | TimeoutError) and not block.outlives_others
+        is_hurried = isinstance(error, GeneratorExit | TimeoutError) and not hold.outlives_others
         return CLEANUP_SECONDS if is_hurried else self.seconds
 
-    def wait_exited(self, block: Block[Any], seconds: float | None) -> bool:
-        return _wait_logged([block.result], seconds)
+    def wait_exited(self, hold: Hold[Any], seconds: float | None) -> bool:
+        return _wait_logged([hold.result], seconds)
 
     def block(
         self,
@@ -149,11 +149,11 @@ class Runner(Waiter):
     ) -> AbstractContextManager[R]:
         """Like `hold`, but yield the context's value in a facade."""
 
-        def stay(occupancy: Occupancy[T]) -> Generator[R]:
-            with occupancy as block:
-                yield facade(self, Handle(block.entered(), block=block))
+        def stay(block: HoldBlock[T]) -> Generator[R]:
+            with block as hold:
+                yield facade(self, Handle(hold.entered(), hold=hold))
 
-        return Lasting(lambda: self.hold(context(), commits=commits), stay)
+        return FacadeBlock(lambda: self.hold(context(), commits=commits), stay)
 
     def mirror(
         self,
@@ -161,29 +161,29 @@ class Runner(Waiter):
         facade: Callable[[Runner, Handle[trio_api.Mirror[V]]], R],
     ) -> AbstractContextManager[R]:
         """Like `block`, for a mirror, which continues in a forked child."""
-        return Lasting(lambda: self.hold(follower().open()), partial(self._stay_in_mirror, follower, facade))
+        return FacadeBlock(lambda: self.hold(follower().open()), partial(self._stay_in_mirror, follower, facade))
 
     def _stay_in_mirror(
         self,
         follower: Callable[[], Follower[V]],
         facade: Callable[[Runner, Handle[trio_api.Mirror[V]]], R],
-        occupancy: Occupancy[trio_api.Mirror[V]],
+        block: HoldBlock[trio_api.Mirror[V]],
     ) -> Generator[R]:
-        reopened: list[Occupancy[trio_api.Mirror[V]]] = []
+        reopened: list[HoldBlock[trio_api.Mirror[V]]] = []
 
         def reopen() -> Handle[trio_api.Mirror[V]]:
             if has_exited:
-                return Handle(block.entered().closed_copy())
+                return Handle(hold.entered().closed_copy())
             seconds = _RELOAD_SECONDS if self.seconds is None else min(self.seconds, _RELOAD_SECONDS)
             self.refuse_own_thread()
-            again = Block(self.thread, follower().resume(block.entered(), seconds))
-            reopened.append(Occupancy(self, again))
-            return Handle(again.enter(), block=again)
+            again = Hold(self.thread, follower().resume(hold.entered(), seconds))
+            reopened.append(HoldBlock(self, again))
+            return Handle(again.enter(), hold=again)
 
         has_exited = False
         try:
-            with occupancy as block:
-                yield facade(self, Handle(block.entered(), recreate=reopen, block=block))
+            with block as hold:
+                yield facade(self, Handle(hold.entered(), recreate=reopen, hold=hold))
         finally:
             has_exited = True
             for again in reopened:
@@ -223,22 +223,22 @@ class Runner(Waiter):
     def actor(self) -> Actor:
         return current_thread()
 
-    def is_interrupted(self, block: Block[Any]) -> bool:
+    def is_interrupted(self, hold: Hold[Any]) -> bool:
         """A thread cannot be cancelled, so its eviction must look like a lost lease."""
-        return super().is_interrupted(block) or block.evicted.is_done
+        return super().is_interrupted(hold) or hold.evicted.is_done
 
-    def _check(self, block: Block[Any]) -> None:
-        super()._check(block)
-        if block.evicted.is_done:
+    def _check(self, hold: Hold[Any]) -> None:
+        super()._check(hold)
+        if hold.evicted.is_done:
             raise RuntimeError(CLOSED)
 
-    def _encloses(self, entry: Entry) -> bool:  # noqa: ARG002 # a context that moves to a thread takes its blocks along
+    def _encloses(self, record: BlockRecord) -> bool:  # noqa: ARG002 # a context that moves to a thread takes its blocks along
         return True
 
     def _start_and_wait(self, work: Work[Any], goal: Result[Any]) -> bool:
         """Return False if the deadline expires first, or an enclosing block is interrupted."""
         self.raise_deferred()
-        interruptions = [one for block in self.check_blocks() for one in (block.interrupted, block.evicted)]
+        interruptions = [one for hold in self.check_blocks() for one in (hold.interrupted, hold.evicted)]
         seconds = self.seconds
         if self._deadline is not None and (seconds := self._deadline - self.thread.loop.clock.current_time()) <= 0:
             self.raise_cancelled()
@@ -321,7 +321,7 @@ class Loss(LossFacade[Runner]):
         if self.is_set():
             return True
         self.runner.refuse_own_thread()
-        return wait_any([self._block.interrupted, self._block.evicted], timeout) or self.is_set()
+        return wait_any([self._hold.interrupted, self._hold.evicted], timeout) or self.is_set()
 
 
 class LeaseBase(LeaseFacade[Runner]):
@@ -331,18 +331,18 @@ class LeaseBase(LeaseFacade[Runner]):
         return Loss(self.runner, self._handle)
 
 
-_Acquisition = ThreadAcquisition[Occupancy[trio_api.Lock]]
+_Acquisition = ThreadAcquisition[HoldBlock[trio_api.Lock]]
 
 
-class NamedLockBase(NamedLockFacade[Runner, Occupancy[trio_api.Lock]], NotAsync):
+class NamedLockBase(NamedLockFacade[Runner, HoldBlock[trio_api.Lock]], NotAsync):
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
-        acquisition = self._prepare(self._occupy, is_block=False, blocking=blocking, timeout=timeout)
+        acquisition = self._prepare(self._make_block, is_block=False, blocking=blocking, timeout=timeout)
         try:
             with self._acquiring(acquisition):
-                self.runner.enter(acquisition.block)
+                self.runner.enter(acquisition.hold)
         except BaseException as error:
             self._give_up(acquisition)
-            acquisition.context.cancel()
+            acquisition.block.cancel()
             if isinstance(error, trio_api.LockTimeout):
                 return False
             raise
@@ -353,17 +353,17 @@ class NamedLockBase(NamedLockFacade[Runner, Occupancy[trio_api.Lock]], NotAsync)
         try:
             with self._releasing(is_block=False) as acquisition:
                 if acquisition is not None:
-                    acquisition.context.leave()
+                    acquisition.block.leave()
         except BaseException:
             if found is not None and not found.is_block and found.has_begun_release:  # it cannot be released again
                 self._give_up(found)
             raise
 
     def _enter(self) -> Handle[Any]:
-        acquisition = self._prepare(self._occupy, is_block=True)
+        acquisition = self._prepare(self._make_block, is_block=True)
         if_cut_short(self, partial(self._give_up, acquisition))
         with self._acquiring(acquisition):
-            acquisition.context.__enter__()
+            acquisition.block.__enter__()
             return acquisition.lock
 
     @tracked_exit
@@ -372,15 +372,15 @@ class NamedLockBase(NamedLockFacade[Runner, Occupancy[trio_api.Lock]], NotAsync)
     ) -> None:
         with self._releasing(is_block=True) as acquisition:
             if acquisition is not None:
-                acquisition.context.__exit__(kind, error, traceback)
+                acquisition.block.__exit__(kind, error, traceback)
 
-    def _occupy(self, block: Block[trio_api.Lock]) -> Occupancy[trio_api.Lock]:
-        return Occupancy(self.runner, block)
+    def _make_block(self, hold: Hold[trio_api.Lock]) -> HoldBlock[trio_api.Lock]:
+        return HoldBlock(self.runner, hold)
 
     def _give_up(self, acquisition: _Acquisition) -> None:
         """End an acquisition at any stage, without waiting."""
-        acquisition.context.abandon()
-        if not acquisition.block.thread.is_gone:
+        acquisition.block.abandon()
+        if not acquisition.hold.thread.is_gone:
             self._acquisitions.end(acquisition)
 
     def __call__(self, function: F) -> F:
@@ -438,7 +438,7 @@ class ClientBase(Facade[Runner, trio_api.Client], NotAsync):
     """Use it as a context manager, or call `close`."""
 
     def __init__(
-        self, runner: Runner, inner: Handle[trio_api.Client], held: Block[trio_api.Client] | None = None
+        self, runner: Runner, inner: Handle[trio_api.Client], held: Hold[trio_api.Client] | None = None
     ) -> None:
         super().__init__(runner, inner)
         self._owner = held  # None for a view that does not own the connections
@@ -474,18 +474,18 @@ def open_client(context: Callable[..., AbstractAsyncContextManager[trio_api.Clie
     """Enter a context that yields a Trio client in a new thread, and return the client in a facade."""
     runner = Runner(None, None)
 
-    def enter(block: Block[trio_api.Client]) -> trio_api.Client:
-        client = block.enter()
-        block.thread.describe_endpoints = client._channel.describe_endpoints  # noqa: SLF001 # the facade's own client
+    def enter(hold: Hold[trio_api.Client]) -> trio_api.Client:
+        client = hold.enter()
+        hold.thread.describe_endpoints = client._channel.describe_endpoints  # noqa: SLF001 # the facade's own client
         return client
 
     def reconnect() -> Handle[trio_api.Client]:
         # A copy of the parent's random generator would repeat its lease IDs.
-        return Handle(enter(Block(runner.thread, context(random=None), outlives_others=True)))
+        return Handle(enter(Hold(runner.thread, context(random=None), outlives_others=True)))
 
     try:
-        block = Block(runner.thread, context(), outlives_others=True)
-        return facade(runner, Handle(enter(block), recreate=reconnect), block)
+        hold = Hold(runner.thread, context(), outlives_others=True)
+        return facade(runner, Handle(enter(hold), recreate=reconnect), hold)
     except BaseException:
         runner.thread.stop()
         raise

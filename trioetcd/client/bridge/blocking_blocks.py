@@ -7,9 +7,9 @@ from collections.abc import Callable, Generator
 from types import TracebackType
 from typing import Any, Generic, NoReturn, TypeVar
 
-from trioetcd.client.facade import BaseRunner, Entry, Facade
-from trioetcd.client.statements import GeneratorBlock, if_cut_short, tracked_exit
-from trioetcd.client.thread import Block
+from trioetcd.client.bridge.facade import BaseRunner, BlockRecord, Facade
+from trioetcd.client.bridge.statements import GeneratorBlock, if_cut_short, tracked_exit
+from trioetcd.client.bridge.thread import Hold
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -19,15 +19,15 @@ class Waiter(BaseRunner):
     """The waits of a block, which the blocking runner limits by its timeout."""
 
     @abstractmethod
-    def enter(self, block: Block[Any]) -> None:
+    def enter(self, hold: Hold[Any]) -> None:
         """Enter a context. If this raises, the caller must still leave the block."""
 
     @abstractmethod
-    def exit_seconds(self, block: Block[Any], error: BaseException | None) -> float | None:
-        """Return how long to wait for the exit of a block that ended with `error`."""
+    def exit_seconds(self, hold: Hold[Any], error: BaseException | None) -> float | None:
+        """Return how long to wait for the exit of a hold whose block ended with `error`."""
 
     @abstractmethod
-    def wait_exited(self, block: Block[Any], seconds: float | None) -> bool:
+    def wait_exited(self, hold: Hold[Any], seconds: float | None) -> bool:
         """Return False on timeout."""
 
     @abstractmethod
@@ -35,27 +35,27 @@ class Waiter(BaseRunner):
         """Raise the error of an interrupted outer block, or else TimeoutError."""
 
 
-class Occupancy(Generic[T]):
-    """Keeps a block of the Trio thread entered during a `with` statement."""
+class HoldBlock(Generic[T]):
+    """A block that enters and leaves a hold."""
 
-    def __init__(self, runner: Waiter, block: Block[T], *, commits: bool = False) -> None:
+    def __init__(self, runner: Waiter, hold: Hold[T], *, commits: bool = False) -> None:
         """After the runner's timeout, the exit continues in the background. That is an error if it `commits`."""
         self._runner = runner
-        self.block = block
+        self.hold = hold
         self._commits = commits
-        self._entry = Entry()
+        self._record = BlockRecord()
         self._has_failed: bool | None = None  # fixed by the first request to exit
 
-    def __enter__(self) -> Block[T]:
+    def __enter__(self) -> Hold[T]:
         if_cut_short(self, self.abandon)
-        self.block.occupant = self._runner.actor()
+        self.hold.caller = self._runner.actor()
         try:
-            self._runner.enter(self.block)
-            self._runner.note_inside(self.block, self._entry)
+            self._runner.enter(self.hold)
+            self._runner.note_inside(self.hold, self._record)
         except BaseException as error:
             self._exit(error)
             raise
-        return self.block
+        return self.hold
 
     @tracked_exit
     def __exit__(
@@ -74,9 +74,9 @@ class Occupancy(Generic[T]):
     def leave(self) -> None:
         """Exit the context, and raise its error."""
         if self._exit(None):
-            self.block.result.get()
-        elif not self.block.thread.is_gone:
-            self.block.raise_if_lost()
+            self.hold.result.get()
+        elif not self.hold.thread.is_gone:
+            self.hold.raise_if_lost()
             if self._commits:
                 self._runner.raise_cancelled()
 
@@ -89,42 +89,44 @@ class Occupancy(Generic[T]):
         self._request_exit(has_failed=True)
 
     def _check_outer_blocks(self) -> None:
-        self._entry.end()
-        if not self.block.thread.is_gone:
+        self._record.end()
+        if not self.hold.thread.is_gone:
             self._runner.check_blocks()
 
     def _exit(self, error: BaseException | None) -> bool:
         """Return True if the context has exited in time."""
-        seconds = self._runner.exit_seconds(self.block, error)
-        return self._request_exit(has_failed=error is not None) and self._runner.wait_exited(self.block, seconds)
+        seconds = self._runner.exit_seconds(self.hold, error)
+        return self._request_exit(has_failed=error is not None) and self._runner.wait_exited(self.hold, seconds)
 
     def _request_exit(self, *, has_failed: bool) -> bool:
         """Return True if the caller may wait for the exit."""
-        self._entry.end()
-        if self.block.thread.is_gone:
+        self._record.end()
+        if self.hold.thread.is_gone:
             return False  # after a fork, the lock or lease belongs to the parent process
         if self._has_failed is None:
             self._has_failed = has_failed
-        if not self.block.result.is_done:
-            self.block.leave(has_failed=self._has_failed)
-        return not self.block.thread.is_current
+        if not self.hold.result.is_done:
+            self.hold.leave(has_failed=self._has_failed)
+        return not self.hold.thread.is_current
 
 
-class Lasting(GeneratorBlock[R]):
-    """A block that lives as long as the facade that it yields.
+class FacadeBlock(GeneratorBlock[R]):
+    """A block that yields a facade, and lives as long as it.
 
     Otherwise `client.mirror(...).__enter__()` would drop the generator, which exits its block.
     """
 
-    def __init__(self, occupy: Callable[[], Occupancy[Any]], stay: Callable[[Occupancy[Any]], Generator[R]]) -> None:
-        occupancies: list[Occupancy[Any]] = []  # a list, so that the generator does not refer back to this object
+    def __init__(
+        self, make_block: Callable[[], HoldBlock[Any]], stay: Callable[[HoldBlock[Any]], Generator[R]]
+    ) -> None:
+        blocks: list[HoldBlock[Any]] = []  # a list, so that the generator does not refer back to this object
 
         def run() -> Generator[R]:
-            occupancies.append(occupy())
-            yield from stay(occupancies[0])
+            blocks.append(make_block())
+            yield from stay(blocks[0])
 
         super().__init__(run())
-        self._occupancies = occupancies
+        self._blocks = blocks
 
     def __enter__(self) -> R:
         value = super().__enter__()
@@ -133,6 +135,6 @@ class Lasting(GeneratorBlock[R]):
         return value
 
     def _abandon(self) -> None:
-        for occupancy in self._occupancies:
-            occupancy.abandon()
+        for block in self._blocks:
+            block.abandon()
         super()._abandon()

@@ -1,13 +1,4 @@
-"""What the asyncio and blocking clients share. Each of their objects is a facade for an object of the Trio client.
-
-    aio, blocking                    the public classes, generated from the Trio classes by scripts/wrappers.py
-    aio_runner, blocking_runner      waiting for the Trio thread, with cancellation, timeouts and Ctrl-C
-    occupancy, statements            entering and leaving a blocking block, even if a signal handler raises
-    facade                           forks, lost leases, and reads that need no wait
-    thread, result                   the Trio thread, and the outcomes that it passes back
-
-A generated class `X` inherits the hand-written `XBase`, if its runner module or this module defines one.
-"""
+"""What the asyncio and blocking clients share. Each of their objects is a facade for an object of the Trio client."""
 
 from __future__ import annotations
 
@@ -24,15 +15,15 @@ from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 
 from trioetcd import client as trio_api
 from trioetcd.api import messages as m
-from trioetcd.client.any_loop import is_in_task
 from trioetcd.client.blocks import Actor, Closed
+from trioetcd.client.bridge.caller_tasks import is_in_task
+from trioetcd.client.bridge.thread import Handle, Hold, TrioThread
 from trioetcd.client.operations.keys import Text, TextDict, TextMapping
 from trioetcd.client.operations.values import V, Value, encode_value
 from trioetcd.client.recipes.key_queue import Ownership
 from trioetcd.client.recipes.lock_attempt import Attempt
 from trioetcd.client.recipes.lock_state import Acquisition, Acquisitions, LockState
 from trioetcd.client.recipes.mirror import Contents
-from trioetcd.client.thread import Block, Handle, TrioThread
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -40,31 +31,33 @@ C = TypeVar("C")
 
 
 @dataclass
-class Entry:
-    """A caller's presence in a block. It can be ended from any thread or context."""
+class BlockRecord:
+    """Notes that a caller is inside the block of a hold. It can be ended from any thread or context."""
 
-    block: Block[Any] | None = None
+    hold: Hold[Any] | None = None
     caller: object = None
 
     def end(self) -> None:
-        self.block = self.caller = None
+        self.hold = self.caller = None
 
 
-_ENTRIES: Final[ContextVar[tuple[Entry, ...]]] = ContextVar("trioetcd.client.entries", default=())
+_RECORDS: Final[ContextVar[tuple[BlockRecord, ...]]] = ContextVar("trioetcd.client.block_records", default=())
 """The blocks that were entered in this context, outermost first.
 
 A thread does not identify a request: frameworks run many requests in one thread, each in its own context, and may exit
-a block in another thread and context. Exiting therefore only ends the entry, and the next block removes it.
+a block in another thread and context. Exiting therefore only ends the record, and the next block removes it.
 """
-_CHECKED_PER_ITEM: Final[ContextVar[tuple[Entry, ...]]] = ContextVar("trioetcd.client.checked_per_item", default=())
-"""`_ENTRIES` without the watches, of which there may be hundreds.
+_CHECKED_PER_ITEM: Final[ContextVar[tuple[BlockRecord, ...]]] = ContextVar(
+    "trioetcd.client.checked_per_item", default=()
+)
+"""`_RECORDS` without the watches, of which there may be hundreds.
 
-Only closing the client interrupts a watch. That also empties its buffer, and waiting for more checks every entry.
+Only closing the client interrupts a watch. That also empties its buffer, and waiting for more checks every record.
 """
 
 
-def _add_entry(entries: ContextVar[tuple[Entry, ...]], entry: Entry) -> None:
-    entries.set((*(one for one in entries.get() if one.block is not None), entry))
+def _add_record(records: ContextVar[tuple[BlockRecord, ...]], record: BlockRecord) -> None:
+    records.set((*(one for one in records.get() if one.hold is not None), record))
 
 
 class BaseRunner(ABC):
@@ -90,41 +83,41 @@ class BaseRunner(ABC):
     def actor(self) -> Actor:
         """Return the current thread or task, in a form that the Trio thread can use."""
 
-    def _encloses(self, entry: Entry) -> bool:
-        """Return True if an entry in the current context applies to the caller."""
-        return entry.caller == self._caller()
+    def _encloses(self, record: BlockRecord) -> bool:
+        """Return True if a record in the current context applies to the caller."""
+        return record.caller == self._caller()
 
-    def _enclosing_blocks(self) -> Sequence[Block[Any]]:
+    def _enclosing_holds(self) -> Sequence[Hold[Any]]:
         thread = self.thread
         return [
-            block
-            for entry in _ENTRIES.get()
-            if (block := entry.block) is not None and block.thread is thread and self._encloses(entry)
+            hold
+            for record in _RECORDS.get()
+            if (hold := record.hold) is not None and hold.thread is thread and self._encloses(record)
         ]
 
-    def has_entered(self, block: Block[Any]) -> bool:
-        """Return True if the current thread or task is inside the block, and entered it in the current context."""
-        return any(entry.block is block and entry.caller == self._caller() for entry in _ENTRIES.get())
+    def has_entered(self, hold: Hold[Any]) -> bool:
+        """Return True if the current thread or task is inside the hold's block, and entered it in this context."""
+        return any(record.hold is hold and record.caller == self._caller() for record in _RECORDS.get())
 
-    def check_blocks(self) -> Sequence[Block[Any]]:
-        """Return the `with` blocks that the caller is in. If one was interrupted, raise its error (e.g. LeaseLost)."""
-        blocks = self._enclosing_blocks()
-        for block in blocks:
-            self._check(block)
-        return blocks
+    def check_blocks(self) -> Sequence[Hold[Any]]:
+        """Return the holds of the caller's blocks. If one was interrupted, raise its error, such as LeaseLost."""
+        holds = self._enclosing_holds()
+        for hold in holds:
+            self._check(hold)
+        return holds
 
-    def is_interrupted(self, block: Block[Any]) -> bool:
-        return block.interrupted.is_done
+    def is_interrupted(self, hold: Hold[Any]) -> bool:
+        return hold.interrupted.is_done
 
-    def _check(self, block: Block[Any]) -> None:
-        block.raise_if_interrupted()
+    def _check(self, hold: Hold[Any]) -> None:
+        hold.raise_if_interrupted()
 
-    def note_inside(self, block: Block[Any], entry: Entry) -> None:
-        """Record that the caller is inside the block, until the entry ends."""
-        entry.block, entry.caller = block, self._caller()
-        _add_entry(_ENTRIES, entry)
-        if not isinstance(block.entered(), trio_api.Watch):
-            _add_entry(_CHECKED_PER_ITEM, entry)
+    def note_inside(self, hold: Hold[Any], record: BlockRecord) -> None:
+        """Record that the caller is inside the hold's block, until the record ends."""
+        record.hold, record.caller = hold, self._caller()
+        _add_record(_RECORDS, record)
+        if not isinstance(hold.entered(), trio_api.Watch):
+            _add_record(_CHECKED_PER_ITEM, record)
 
 
 RunnerT = TypeVar("RunnerT", bound=BaseRunner, covariant=True)  # noqa: PLC0105 # short, as every class names it
@@ -151,14 +144,14 @@ class Facade(Generic[RunnerT, T]):
         return self._handle.current(may_recreate=self._survives_fork).value
 
     @property
-    def _block(self) -> Block[Any]:
-        if self._handle.block is None:  # `inspect.getmembers` and `unittest.mock` tolerate only this error
+    def _hold(self) -> Hold[Any]:
+        if self._handle.hold is None:  # `inspect.getmembers` and `unittest.mock` tolerate only this error
             raise AttributeError("this object was not created by a block")
-        return self._handle.block
+        return self._handle.hold
 
     def _derive(self, make: Callable[[T], R]) -> Handle[R]:
         handle = self._handle.current(may_recreate=self._survives_fork)
-        return Handle(make(handle.value), recreate=partial(self._derive, make), block=handle.block)
+        return Handle(make(handle.value), recreate=partial(self._derive, make), hold=handle.hold)
 
 
 def unwrapped(_: BaseRunner, handle: Handle[T]) -> T:
@@ -178,16 +171,16 @@ class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
         super().__init__(runner, inner)
         self._next_nowait: Callable[[], T] = inner.value.next_nowait
         self._ends_with = (
-            None if isinstance(inner.value, trio_api.Snapshot) else inner.block
+            None if isinstance(inner.value, trio_api.Snapshot) else inner.hold
         )  # a snapshot raises instead
         self._buffer_lock = threading.RLock()  # taking a revision or a response takes several steps
 
-    def _take(self, take: Callable[[], R], ends_with: Block[Any] | None = None) -> R:
+    def _take(self, take: Callable[[], R], ends_with: Hold[Any] | None = None) -> R:
         self._handle.current(may_recreate=False)
         if ends_with is not None and ends_with.result.has_value:
             raise StopAsyncIteration  # the block has exited, and the Trio thread may have stopped too
-        for entry in _CHECKED_PER_ITEM.get():  # finding out which of them enclose the caller costs more than an item
-            if (block := entry.block) is not None and block.may_have_ended():
+        for record in _CHECKED_PER_ITEM.get():  # finding out which of them enclose the caller costs more than an item
+            if (hold := record.hold) is not None and hold.may_have_ended():
                 self.runner.check_blocks()
         with self._buffer_lock:
             return take()
@@ -211,8 +204,8 @@ class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V]], TextMapping[V]):
         """Return the current contents. Raises the error that stopped the mirror, instead of returning stale data."""
         self._listing.items.clear()
         handle = self._handle.current()
-        if handle.block is not None and handle.block.result.error is not None:
-            raise handle.block.result.error.with_traceback(None)
+        if handle.hold is not None and handle.hold.result.error is not None:
+            raise handle.hold.result.error.with_traceback(None)
         return handle.value
 
     def keys(self) -> KeysView[bytes]:
@@ -268,7 +261,7 @@ class LossFacade(Facade[RunnerT, trio_api.Lease]):
 
     def is_set(self) -> bool:
         """True if the lease may have expired. Always true in a forked child, which does not hold the lease."""
-        return self._handle.is_inherited or self.runner.is_interrupted(self._block) or self._handle.value.is_lost
+        return self._handle.is_inherited or self.runner.is_interrupted(self._hold) or self._handle.value.is_lost
 
     def __bool__(self) -> bool:
         return self.is_set()
@@ -289,18 +282,18 @@ class LockBase(Facade[RunnerT, Ownership]):
 
 
 class ThreadAcquisition(Acquisition, Generic[C]):
-    """An acquisition that a block in the Trio thread holds. That keeps the client open, even if nothing else does.
+    """An acquisition that has a hold in the Trio thread. That keeps the client open, even if nothing else does.
 
     Attributes:
-        block: holds the lock. `acquire` and `release` enter and leave it.
-        context: the context manager with which the caller's `with` statement occupies `block`.
+        hold: has the lock. `acquire` and `release` enter and leave it.
+        block: the context manager with which the caller's `with` statement enters and leaves `hold`.
     """
 
     def __init__(
         self,
         runner: BaseRunner,
         attempt: Attempt,
-        occupy: Callable[[Block[trio_api.Lock]], C],
+        make_block: Callable[[Hold[trio_api.Lock]], C],
         *,
         is_block: bool,
     ) -> None:
@@ -310,21 +303,21 @@ class ThreadAcquisition(Acquisition, Generic[C]):
         self._resumer: Actor | None = None
         self._is_closing = False
         self._has_ended = False
-        self.block: Final = Block(
+        self.hold: Final = Hold(
             runner.thread, attempt.hold(keeps_turn=is_block), has_deadline=runner.has_deadline, pinned=self
         )
-        self.context: Final = occupy(self.block)
+        self.block: Final = make_block(self.hold)
 
     @property
     def lock(self) -> Handle[Any]:
-        return Handle(self.attempt.lock, block=self.block)
+        return Handle(self.attempt.lock, hold=self.hold)
 
     @property
     def is_lost(self) -> bool:
-        return self._runner.is_interrupted(self.block) or super().is_lost
+        return self._runner.is_interrupted(self.hold) or super().is_lost
 
     def encloses_caller(self) -> bool:
-        return self._runner.has_entered(self.block)
+        return self._runner.has_entered(self.hold)
 
     @contextmanager
     def resuming(self, *, closes: bool) -> Iterator[None]:
@@ -346,12 +339,12 @@ class ThreadAcquisition(Acquisition, Generic[C]):
 
     def end(self) -> None:
         with suppress(RuntimeError):  # the client is closed, so no other caller is waiting
-            self.block.thread.run_soon(self.attempt.pass_turn)
+            self.hold.thread.run_soon(self.attempt.pass_turn)
         self._has_ended = True
 
 
 class NamedLockFacade(Facade[RunnerT, trio_api.NamedLock], Generic[RunnerT, C]):
-    """A reusable lock. Each acquisition is a block in the Trio thread, so `release` works from any thread or task."""
+    """A reusable lock. Each acquisition is a hold in the Trio thread, so `release` works from any thread or task."""
 
     def __init__(self, runner: RunnerT, inner: Handle[trio_api.NamedLock]) -> None:
         super().__init__(runner, inner)
@@ -399,14 +392,14 @@ class NamedLockFacade(Facade[RunnerT, trio_api.NamedLock], Generic[RunnerT, C]):
 
     def _prepare(
         self,
-        occupy: Callable[[Block[trio_api.Lock]], C],
+        make_block: Callable[[Hold[trio_api.Lock]], C],
         *,
         is_block: bool,
         blocking: bool = True,
         timeout: float | None = None,
     ) -> ThreadAcquisition[C]:
         attempt = self._inner.attempt(blocking=blocking, timeout=timeout, actor=self.runner.actor())
-        return ThreadAcquisition(self.runner, attempt, occupy, is_block=is_block)
+        return ThreadAcquisition(self.runner, attempt, make_block, is_block=is_block)
 
     def _acquiring(self, acquisition: ThreadAcquisition[C]) -> AbstractContextManager[None]:
         return self._by_process.setdefault(os.getpid(), Acquisitions()).acquiring(acquisition)
@@ -426,8 +419,8 @@ class RegistrationBase(Facade[RunnerT, trio_api.Registration]):
     def update(self, value: Value) -> None:
         """Change the value. It is written in the background. Raises RuntimeError after the block has exited."""
         inner, encoded = self._inner, encode_value(value)
-        if self._block.result.is_done:
-            raise self._block.result.error or Closed("this registration is closed")
+        if self._hold.result.is_done:
+            raise self._hold.result.error or Closed("this registration is closed")
 
         def update() -> None:
             with suppress(RuntimeError):  # the block has exited since, and the key is gone either way

@@ -1,4 +1,4 @@
-"""The hand-written part of the asyncio client. See `facade` for the layers."""
+"""The hand-written part of the asyncio client."""
 
 from __future__ import annotations
 
@@ -19,10 +19,9 @@ from trioetcd import client as trio_api
 from trioetcd.api import messages as m
 from trioetcd.client import log, simulation
 from trioetcd.client.blocks import CLEANUP_SECONDS, Actor
-from trioetcd.client.decorators import F, Resumable, decorate
-from trioetcd.client.facade import (
+from trioetcd.client.bridge.facade import (
     BaseRunner,
-    Entry,
+    BlockRecord,
     Facade,
     LeaseFacade,
     LossFacade,
@@ -30,12 +29,13 @@ from trioetcd.client.facade import (
     NamedLockFacade,
     Stream,
 )
+from trioetcd.client.bridge.result import CLOSED, Result
+from trioetcd.client.bridge.thread import Handle, Hold, TrioThread, Work
+from trioetcd.client.decorators import F, Resumable, decorate
 from trioetcd.client.operations.values import V
 from trioetcd.client.recipes.lock_attempt import REENTERED
 from trioetcd.client.recipes.mirror import Changes, Contents
 from trioetcd.client.recipes.transaction import Attempts
-from trioetcd.client.result import CLOSED, Result
-from trioetcd.client.thread import Block, Handle, TrioThread, Work
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -105,7 +105,7 @@ class Runner(BaseRunner):
         super().__init__(Handle(thread))
         self.deferrals = 0
         """The cancellations that `run` has deferred, and that the loop has not yet delivered."""
-        self._occupants: set[asyncio.Task[Any]] = set()
+        self._callers: set[asyncio.Task[Any]] = set()
 
     async def run(self, function: Callable[[], Awaitable[T]], undo: Callable[[T], object] | None = None) -> T:
         """Return the function's result. Cancelling the caller cancels the function and waits for it to exit.
@@ -127,7 +127,7 @@ class Runner(BaseRunner):
             else:
                 work.discard(undo)
             cancellations += [first, *await _wait_uncancelled(work.result)]
-            is_interrupted = any(block.interrupted.is_done for block in self._enclosing_blocks())
+            is_interrupted = any(hold.interrupted.is_done for hold in self._enclosing_holds())
             # An interrupted block raises its own error, which is the likely cause of the function's error.
             if undo is not None or work.result.is_cancelled or (work.result.error is not None and is_interrupted):
                 raise cancellations[-1] from None
@@ -143,27 +143,27 @@ class Runner(BaseRunner):
 
     def hold(
         self, context: AbstractAsyncContextManager[T], *, outlives_others: bool = False
-    ) -> AbstractAsyncContextManager[Block[T]]:
+    ) -> AbstractAsyncContextManager[Hold[T]]:
         """Keep a Trio context entered during the block, and propagate its cancellation to the block."""
-        return self.occupy(Block(self.thread, context, outlives_others=outlives_others, pinned=self))
+        return self.block_of(Hold(self.thread, context, outlives_others=outlives_others, pinned=self))
 
     @asynccontextmanager
-    async def occupy(self, block: Block[T]) -> AsyncIterator[Block[T]]:
-        """Like `hold`, for a block that has not been started."""
+    async def block_of(self, hold: Hold[T]) -> AsyncIterator[Hold[T]]:
+        """Like `hold`, for a hold that has not been started."""
         self.check_blocks()
         self._keep_caller_until_done()
-        block.occupant = self.actor()
-        interruption, entry, ending = _Interruption(), Entry(), _Ending.FAILED
-        block.start()
+        hold.caller = self.actor()
+        interruption, record, ending = _Interruption(), BlockRecord(), _Ending.FAILED
+        hold.start()
         try:
-            await _wait_any(block.value, block.result)
-            block.entered()
-            self.note_inside(block, entry)
+            await _wait_any(hold.value, hold.result)
+            hold.entered()
+            self.note_inside(hold, record)
             with (
-                Result.notifying([block.interrupted], partial(_scheduler(), interruption.fire)),
-                Result.notifying([block.evicted], partial(_scheduler(), interruption.fire_unless_cancelled)),
+                Result.notifying([hold.interrupted], partial(_scheduler(), interruption.fire)),
+                Result.notifying([hold.evicted], partial(_scheduler(), interruption.fire_unless_cancelled)),
             ):
-                yield block
+                yield hold
             ending = _Ending.COMPLETED
         except asyncio.CancelledError:
             if not interruption.is_only_cause:
@@ -173,53 +173,53 @@ class Runner(BaseRunner):
             if not interruption.is_only_cause:
                 raise
         finally:
-            entry.end()
+            record.end()
             interruption.disarm()
-            await self.leave(block, ending)
-        block.result.get()
+            await self.leave(hold, ending)
+        hold.result.get()
         if ending is _Ending.FAILED:  # by the cancellation that evicted it
             raise RuntimeError(CLOSED)
 
-    async def enter(self, block: Block[Any]) -> None:
+    async def enter(self, hold: Hold[Any]) -> None:
         """Enter a context that does not cancel the caller, and stays entered until `leave`."""
-        self._keep_caller_until_done()  # without a task, this fails before the block starts
+        self._keep_caller_until_done()  # without a task, this fails before the hold starts
         self.check_blocks()
-        block.start()
+        hold.start()
         try:
-            await _wait_any(block.value, block.result)
+            await _wait_any(hold.value, hold.result)
         except asyncio.CancelledError:
-            await self.leave(block, _Ending.CANCELLED)
+            await self.leave(hold, _Ending.CANCELLED)
             raise
-        block.entered()
+        hold.entered()
 
     def _keep_caller_until_done(self) -> None:
         """The loop refers to tasks weakly, so the collector would end the block of a task that waits forever."""
-        if (task := _current_task()) not in self._occupants:
-            self._occupants.add(task)
-            task.add_done_callback(self._occupants.discard, context=Context())  # a copy would keep the task's values
+        if (task := _current_task()) not in self._callers:
+            self._callers.add(task)
+            task.add_done_callback(self._callers.discard, context=Context())  # a copy would keep the task's values
 
     def release_callers(self) -> None:
         """Call this once the client is closed. Otherwise a task would collect a callback for each client it uses."""
-        for task in self._occupants.copy():
+        for task in self._callers.copy():
             if task.get_loop() is asyncio.get_running_loop():
-                task.remove_done_callback(self._occupants.discard)
+                task.remove_done_callback(self._callers.discard)
             else:
                 with suppress(RuntimeError):  # the loop is closed, so its task uses no more clients
-                    task.get_loop().call_soon_threadsafe(task.remove_done_callback, self._occupants.discard)
-        self._occupants.clear()
+                    task.get_loop().call_soon_threadsafe(task.remove_done_callback, self._callers.discard)
+        self._callers.clear()
 
     @staticmethod
-    async def leave(block: Block[Any], ending: _Ending) -> None:
+    async def leave(hold: Hold[Any], ending: _Ending) -> None:
         """Exit a context. A cancelled caller waits only briefly, and the Trio thread completes the exit."""
-        block.leave(has_failed=ending is not _Ending.COMPLETED)
+        hold.leave(has_failed=ending is not _Ending.COMPLETED)
         cancellations = []
         if ending is not _Ending.CANCELLED:
             try:
-                await _wait_any(block.result)
+                await _wait_any(hold.result)
             except asyncio.CancelledError as cancellation:
                 cancellations.append(cancellation)
         if ending is _Ending.CANCELLED or cancellations:
-            cancellations += await _wait_uncancelled(block.result, CLEANUP_SECONDS)
+            cancellations += await _wait_uncancelled(hold.result, CLEANUP_SECONDS)
         if cancellations:
             raise cancellations[-1]
 
@@ -228,8 +228,8 @@ class Runner(BaseRunner):
         self, context: Callable[[], AbstractAsyncContextManager[T]], facade: Callable[[Runner, Handle[T]], R]
     ) -> AsyncIterator[R]:
         """Like `hold`, but yield the context's value in a facade."""
-        async with self.hold(context()) as block:
-            yield facade(self, Handle(block.entered(), block=block))
+        async with self.hold(context()) as hold:
+            yield facade(self, Handle(hold.entered(), hold=hold))
 
     async def transact(
         self,
@@ -274,13 +274,13 @@ async def open_client(
 ) -> AsyncIterator[R]:
     """Enter a context that yields a Trio client in a new thread, and yield the client in a facade."""
     runner, context = (simulation.starter(_current_task().get_loop()) or _start)(context)
-    block = None
+    hold = None
     try:
-        async with runner.hold(context(), outlives_others=True) as block:
-            yield facade(runner, Handle(block.entered()))
+        async with runner.hold(context(), outlives_others=True) as hold:
+            yield facade(runner, Handle(hold.entered()))
     finally:
         # Even a cancelled caller waits: the process may exit next, before the thread has revoked its leases.
-        cancellations = [] if block is None else await _wait_uncancelled(block.result)
+        cancellations = [] if hold is None else await _wait_uncancelled(hold.result)
         runner.thread.request_stop()
         cancellations += await _wait_uncancelled(runner.thread.stopped)
         runner.thread.join()
@@ -422,7 +422,7 @@ class Loss(LossFacade[Runner]):
 
     async def wait(self) -> None:
         """Wait until the lease is lost."""
-        await _wait_any(self._block.interrupted)
+        await _wait_any(self._hold.interrupted)
 
 
 class LeaseBase(LeaseFacade[Runner]):
@@ -434,17 +434,17 @@ class LeaseBase(LeaseFacade[Runner]):
 
 class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]], Resumable):
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
-        acquisition = self._prepare(self.runner.occupy, is_block=False, blocking=blocking, timeout=timeout)
+        acquisition = self._prepare(self.runner.block_of, is_block=False, blocking=blocking, timeout=timeout)
         with suppress(trio_api.LockTimeout), self._acquiring(acquisition):
-            await self.runner.enter(acquisition.block)
+            await self.runner.enter(acquisition.hold)
             return True
         return False
 
     async def release(self) -> None:
         with self._releasing(is_block=False) as acquisition:
             if acquisition is not None:
-                await self.runner.leave(acquisition.block, _Ending.COMPLETED)
-                acquisition.block.result.get()
+                await self.runner.leave(acquisition.hold, _Ending.COMPLETED)
+                acquisition.hold.result.get()
 
     async def _enter(self) -> Handle[Any]:
         """A decorated async generator that the caller has dropped holds the lock only until the loop closes it."""
@@ -457,16 +457,16 @@ class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]]
         return await self._enter_now()
 
     async def _enter_now(self) -> Handle[Any]:
-        acquisition = self._prepare(self.runner.occupy, is_block=True)
+        acquisition = self._prepare(self.runner.block_of, is_block=True)
         with self._acquiring(acquisition):
-            await acquisition.context.__aenter__()
+            await acquisition.block.__aenter__()
             return acquisition.lock
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
         with self._releasing(is_block=True) as acquisition:
-            return acquisition is not None and bool(await acquisition.context.__aexit__(kind, error, traceback))
+            return acquisition is not None and bool(await acquisition.block.__aexit__(kind, error, traceback))
 
     def __call__(self, function: F) -> F:
         return decorate(function, self._copy, is_async=True)
