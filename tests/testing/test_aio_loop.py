@@ -120,6 +120,20 @@ def test_equal_sleeps_end_in_the_order_in_which_they_began():
     assert run(main) == list(range(50))
 
 
+def test_one_sleep_ends_before_several_that_add_up_to_it():
+    async def main():
+        async def sleep(count):
+            for _ in range(count):
+                await asyncio.sleep(1 / count)  # ten of 0.1 add up to less than 1.0
+            order.append(count)
+
+        order = []
+        await asyncio.gather(sleep(10), sleep(1))
+        return order
+
+    assert run(main) == [1, 10]
+
+
 def test_the_resolution_of_the_real_clock_does_not_make_timers_early(monkeypatch):
     async def main():
         asyncio.get_running_loop().call_later(0.001, lambda: None)

@@ -197,6 +197,15 @@ async def test_an_error_that_a_process_was_about_to_retrieve_is_forgiven(virtual
     await asyncio.sleep(5)
 
 
+async def test_an_error_that_is_sent_to_a_crashed_process_is_forgiven(virtual_etcd_aio):
+    response = asyncio.get_running_loop().create_future()
+    process = virtual_etcd_aio.spawn(lambda: response, "a")
+    await asyncio.sleep(1)
+    process.crash()
+    response.set_exception(KeyError())
+    await asyncio.sleep(1)
+
+
 async def test_a_process_ends_with_its_function_and_sees_only_its_own_tasks(virtual_etcd_aio):
     async def main():
         tasks.append(asyncio.create_task(idle()))

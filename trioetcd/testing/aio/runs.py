@@ -140,6 +140,10 @@ class Run:
         self._loop.call_later(client_lag_seconds, self._run_held_from_clients, context=Context())
 
     def forgive_recent_errors(self) -> None:
+        """Retrieve the errors that the run might have handled, had it not crashed."""
+        for future in (arg for step in self._held for arg in step.args if isinstance(arg, asyncio.Future)):
+            if future.done() and not future.cancelled():  # the step is one of its callbacks
+                future.exception()
         for at, task in self._recently_ended:
             if at >= self._stopped_at - _REACTION_SECONDS:
                 task.exception()
