@@ -37,3 +37,29 @@ def test_remove_stops_pausing_new_pods_once_none_is_paused(
     command = [REPOSITORY / "contrib/kubernetes/members.sh", "remove", "trioetcd-3"]
     subprocess.run(command, env=environment, cwd=tmp_path, check=True)
     assert (tmp_path / "changes").read_text().split()[-1] == last
+
+
+# Like kubectl 1.34 when it misses a deletion, `delete` never returns if it waits. The old Pods stay for one more poll.
+RECREATING = """#!/bin/sh
+case $* in
+  *'{.spec.replicas}') echo 2 ;;
+  *eneration}) echo 1 ;;
+  'get statefulset'*) echo '[{}]' ;;
+  'delete pod'*--wait=false*) echo terminating > state ;;
+  'delete pod'*) echo 'this would wait forever' >&2; exit 1 ;;
+  'get pods'*metadata.uid*)
+    if grep -qs recreated state; then echo new-0 new-1; else echo old-0 old-1; fi
+    if [ -e state ]; then echo recreated > state; fi; echo uids >> polls ;;
+  'get pods'*) echo paused >> polls; echo 'trioetcd-0 noon'; echo 'trioetcd-1 noon' ;;
+esac
+"""
+
+
+def test_pause_waits_for_the_old_pods_by_uid(tmp_path: Path) -> None:
+    """An old Pod can be paused too, so its name proves nothing."""
+    for name, script in (("kubectl", RECREATING), ("sleep", "#!/bin/sh\n")):
+        (tmp_path / name).write_text(script)
+        (tmp_path / name).chmod(0o755)
+    command = [REPOSITORY / "contrib/kubernetes/members.sh", "pause"]
+    subprocess.run(command, env={"PATH": f"{tmp_path}:{os.defpath}"}, cwd=tmp_path, check=True)
+    assert (tmp_path / "polls").read_text().split() == [*["uids"] * 4, *["paused"] * 2]
