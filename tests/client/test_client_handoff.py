@@ -22,8 +22,8 @@ from tests.client.flavors import FLAVORS, PATIENCE_SECONDS
 from tests.client.operations import CALLS, OPERATIONS
 from trioetcd.client import aio
 from trioetcd.client.bridge import blocking_runner
-from trioetcd.client.bridge.result import wait_any
 from trioetcd.client.bridge.thread import Hold, TrioThread, Work
+from trioetcd.client.result import wait_any
 from trioetcd.testing.server import MemoryServer
 
 STEPS = ["queued", "running", "finished"]

@@ -19,8 +19,8 @@ import trio
 from tests.client.late_answers import answer_when_cancelled
 from trioetcd.client import LeaseLost, aio
 from trioetcd.client.bridge import aio_runner
-from trioetcd.client.bridge.result import Result, wait_any
 from trioetcd.client.bridge.thread import TrioThread
+from trioetcd.client.result import Result, wait_any
 from trioetcd.embed.blocking import embed
 from trioetcd.testing.server import MemoryServer
 

@@ -100,8 +100,8 @@ BANS = (
             ),
             *(
                 "client/log.py",
-                "client/bridge/result.py",
-                "client/bridge/statements.py",
+                "client/result.py",
+                "client/statements.py",
                 "client/bridge/thread_lookups.py",
             ),
             "testing/simulation.py",  # keeps other threads from drawing the scheduler's random numbers

@@ -19,7 +19,7 @@ import pytest
 import sniffio
 import trio
 
-from trioetcd.client.bridge.result import CLOSED
+from trioetcd.client.result import CLOSED
 from trioetcd.testing.aio import loop as aio_loop
 from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.aio.program import Program

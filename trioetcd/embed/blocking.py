@@ -9,9 +9,9 @@ from os import PathLike
 from trioetcd.client import Tls
 from trioetcd.client.blocking import Client
 from trioetcd.client.bridge.blocking_runner import Runner
-from trioetcd.client.bridge.statements import GeneratorBlock
 from trioetcd.client.bridge.thread import Handle, TrioThread
 from trioetcd.client.misuse import needs_with
+from trioetcd.client.statements import GeneratorBlock
 from trioetcd.embed import member
 
 __all__ = ["embed"]

@@ -11,10 +11,13 @@ Five ideas recur:
 No module uses one in a higher row:
 
     aio_runner, blocking_runner    waiting for the Trio thread, with cancellation, timeouts and Ctrl-C
-    blocking_blocks, statements    entering and leaving a blocking block, even if a signal handler raises
+    blocking_blocks                entering and leaving a blocking block, even if a signal handler raises
     facade                         forks, lost leases, and reads that need no wait
     thread, thread_lookups         the Trio thread, with its work and holds, and its lookups of host names
-    result, caller_tasks           the outcomes that the thread passes back, and the task that a caller runs in
+    caller_tasks                   the task that a caller runs in
+
+The thread passes outcomes back in a `client.result`, and `client.statements` notices a `with` statement that was cut
+short. These two are outside the package, because `client.log` and `client.misuse` need them too.
 
 `scripts/wrappers.py` generates the public classes in `client.aio` and `client.blocking` from those of the Trio client.
 A generated class `X` inherits the hand-written `XBase`, if its runner module or `facade` defines one.

@@ -29,13 +29,13 @@ from trioetcd.client.bridge.facade import (
     NamedLockFacade,
     Stream,
 )
-from trioetcd.client.bridge.result import CLOSED, Result
 from trioetcd.client.bridge.thread import Handle, Hold, TrioThread, Work
 from trioetcd.client.decorators import F, Resumable, decorate
 from trioetcd.client.operations.values import V
 from trioetcd.client.recipes.lock_attempt import REENTERED
 from trioetcd.client.recipes.mirror import Changes, Contents
 from trioetcd.client.recipes.transaction import Attempts
+from trioetcd.client.result import CLOSED, Result
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -8,8 +8,8 @@ from types import TracebackType
 from typing import Any, Generic, NoReturn, TypeVar
 
 from trioetcd.client.bridge.facade import BaseRunner, BlockRecord, Facade
-from trioetcd.client.bridge.statements import GeneratorBlock, if_cut_short, tracked_exit
 from trioetcd.client.bridge.thread import Hold
+from trioetcd.client.statements import GeneratorBlock, if_cut_short, tracked_exit
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -30,14 +30,14 @@ from trioetcd.client.bridge.facade import (
     Stream,
     ThreadAcquisition,
 )
-from trioetcd.client.bridge.result import CLOSED, Result, wait_any
-from trioetcd.client.bridge.statements import if_cut_short, tracked_exit
 from trioetcd.client.bridge.thread import Handle, Hold, TrioThread, Work, current_thread
 from trioetcd.client.decorators import F, decorate
 from trioetcd.client.misuse import NotAsync
 from trioetcd.client.operations.values import V
 from trioetcd.client.recipes.mirror import Follower
 from trioetcd.client.recipes.transaction import Attempts
+from trioetcd.client.result import CLOSED, Result, wait_any
+from trioetcd.client.statements import if_cut_short, tracked_exit
 
 T = TypeVar("T")
 R = TypeVar("R")

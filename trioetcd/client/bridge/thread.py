@@ -32,9 +32,9 @@ import trio
 
 from trioetcd.client import log, simulation
 from trioetcd.client.blocks import ENCLOSING_LEASES, HAS_OWN_DEADLINE, Actor, EnclosingLease
-from trioetcd.client.bridge.result import CLOSED, Result, wait_any
 from trioetcd.client.bridge.thread_lookups import ThreadPerLookup
 from trioetcd.client.misuse import unguarded
+from trioetcd.client.result import CLOSED, Result, wait_any
 from trioetcd.client.transport import tracing
 
 T = TypeVar("T")

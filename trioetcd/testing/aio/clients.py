@@ -15,8 +15,8 @@ from typing import Any, Final, NoReturn, Self
 
 from trioetcd.client import connect
 from trioetcd.client.bridge import aio_runner
-from trioetcd.client.bridge.result import CLOSED, Result
 from trioetcd.client.bridge.thread import Hold, TrioThread, Work, serve
+from trioetcd.client.result import CLOSED, Result
 from trioetcd.testing.aio.guest import Guest
 from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.aio.runs import OWNER

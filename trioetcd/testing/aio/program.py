@@ -19,7 +19,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Final, Generic, TypeVar, cast
 
-from trioetcd.client.bridge.result import CLOSED
+from trioetcd.client.result import CLOSED
 from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.aio.process import separate_task_lists
 from trioetcd.testing.aio.runs import Run
