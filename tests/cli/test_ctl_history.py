@@ -68,3 +68,15 @@ def test_a_compaction_during_the_run_is_reported_with_a_way_to_continue(server, 
     missing, advice = re.search(r"revisions (\d+) to 99 were compacted.* with (--rev \d+)", errors).groups()
     assert (code, [*map(int, output.split())]) == (1, [*range(2, int(missing))])
     assert history(server, "k", *advice.split()) == (0, "100\n101\n", "")
+
+
+def test_a_skipped_revision_selects_the_changes_after_the_gap(server):
+    with blocking.connect(server.client_url) as client:
+        client.put("a", "before")
+        server.stop()
+        server.command = [*server.command, "--force-new-cluster"]
+        with running(server):
+            client.put("a", "after")
+            lines = ["2\tPUT\ta\tbefore\n", "1000000003\tPUT\ta\tafter\n"]
+            assert history(server, "a") == (0, "".join(lines), "")
+            assert history(server, "a", "--rev=3") == (0, lines[1], "")

@@ -19,7 +19,9 @@ from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.client import Refused, b64, call, revision_of
 from tests.process.snapshots import save
 from tests.third_party.etcdctl import released_etcdctl
+from trioetcd.api import messages as m
 from trioetcd.cli import main
+from trioetcd.client import blocking
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import history_of
 from trioetcd.storage.identity.history import Relation, compare
@@ -207,6 +209,30 @@ def test_snapshots_round_trip_through_etcd(etcd: Server, tmp_path: Path) -> None
     subprocess.run([etcdutl, "snapshot", "restore", tmp_path / "saved", *new_member(restored)], check=True)
     with running(restored):
         assert state_of(restored) == before
+
+
+def hash_of_keys(server: Server) -> int:
+    with blocking.connect(server.client_url) as client:
+        return client.call(m.HashKVRequest()).hash
+
+
+@pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
+def test_etcd_serves_a_snapshot_that_has_a_gap_in_its_revisions(kind: str, tmp_path: Path) -> None:
+    member, restored = lone_member("trioetcd", tmp_path / "member"), lone_member(kind, tmp_path / "restored")
+    for flags in ([], ["--force-new-cluster"]):
+        member.command = [*member.command, *flags]
+        with running(member):
+            call(member, "/v3/kv/put", {"key": b64(f"after {flags}")})
+            expected = hash_of_keys(member)
+            if flags:
+                save(member, tmp_path / "saved")
+    etcdutl = program("etcdutl") if kind == "newest-etcd" else released_etcdctl().with_name("etcdutl")
+    subprocess.run([etcdutl, "snapshot", "restore", tmp_path / "saved", *new_member(restored)], check=True)
+    with running(restored):
+        assert hash_of_keys(restored) == expected
+        assert call(restored, "/v3/kv/range", {"key": b64("\0"), "range_end": b64("\0")})["count"] == "2"
+        assert revision_of(call(restored, "/v3/kv/put", {"key": b64("by etcd")})) == 1_000_000_004
+        call(restored, "/v3/kv/compaction", {"revision": 1_000_000_004, "physical": True})
 
 
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
