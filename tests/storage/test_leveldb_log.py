@@ -32,6 +32,7 @@ def batch(n: int) -> list[tuple[bytes, bytes | None]]:
 def filled(path: Path, batches: int = BATCHES, synced: int | None = None) -> Path:
     """Write numbered batches, leave the database as after a crash, and return its log file."""
     engine = LevelEngine.open(path, create=True)
+    engine.flush()  # the first log starts with a synced batch
     for n in range(batches):
         engine.write(batch(n), sync=n == synced)
     shutil.copytree(path, path.with_name("image"))

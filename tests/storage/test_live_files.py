@@ -214,8 +214,9 @@ def test_obsolete_sstables_are_held_open_while_leveldb_deletes_them(tmp_path: Pa
     directory = tmp_path / "db"
     with closing(LevelEngine.open(directory, create=True)) as level:
         for number in range(50):
-            level.write([(b"r%06d" % number, b"v")])
+            level.load([(b"r%06d/%d" % (number, end), b"v") for end in (0, 1)])
             level.flush()
+        level.write([])
     with closing(LevelEngine.open(directory, create=False)) as level:
         tables = {path.name for path in directory.glob("*.ldb")}
         assert len(tables) >= 50

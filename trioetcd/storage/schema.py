@@ -62,6 +62,7 @@ META_STANDBY_SNAPSHOT: Final = META_PREFIX + b"standby-snapshot/"  # followed by
 META_HISTORY: Final = META_PREFIX + b"history"  # absent before 0.5.0; see lineage.py
 META_STANDBY_SOURCE: Final = META_PREFIX + b"standby-source"  # a StandbyResponse with the source's history
 META_VACANCIES: Final = META_PREFIX + b"vacancies"  # see vacancies.py
+META_TALLY: Final = META_PREFIX + b"tally"  # private to the engine; see engine/leveldb_tally.py
 META_LEARNER_LIMIT: Final = META_PREFIX + b"learner-limit"
 META_MEMBERS_CHANGED: Final = META_PREFIX + b"members-changed"  # index of the last configuration change
 

@@ -106,7 +106,7 @@ class MaintenanceSteps(EngineSteps):
     def reclaim_the_last_level(self) -> None:
         """A memtable that overlaps no table goes straight to the last level, with its garbage."""
         random, path = self.random, self.disk.root.with_name("garbage")
-        prefixes = sorted({random.choice([b"", b"\x01", b"'", b"r", b"\xfe"]) + b"%d" % number for number in range(4)})
+        prefixes = sorted({random.choice([b"", b"\x01", b"'", b"q", b"\xfe"]) + b"%d" % number for number in range(4)})
         with closing(LevelEngine.open(path, create=True)) as engine:
             for prefix in prefixes:
                 engine.write([(prefix + b"a", b""), (prefix + b"b", bytes(30_000)), (prefix + b"c", b"")])

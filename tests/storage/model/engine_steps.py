@@ -227,9 +227,10 @@ class EngineSteps(Scenario):
         self._reopen_with(self.contents)
 
     def random_key(self) -> bytes:
+        """Never the key of an MVCC record, which may not be deleted twice. The machine's scenario writes those."""
         random = self.random
         key = random.choice(self.used_keys)
-        return random.choice([key, key, key, key + b"\0", key[:-1], random.randbytes(1).replace(b"\xff", b"")])
+        return random.choice([key, key, key, key + b"\0", key[:-1], random.randbytes(1).strip(b"\xffr")])
 
     def random_batch(self) -> Batch:
         random = self.random
@@ -265,7 +266,7 @@ class EngineSteps(Scenario):
         random = self.random
         if len(self.contents) > KEYS_MAX:
             self.delete_many()
-        prefix, padding = random.choice([b"b", b"r", b"r", b"v"]), random.randbytes(150 if count else self.key_padding)
+        prefix, padding = random.choice([b"b", b"q", b"q", b"v"]), random.randbytes(150 if count else self.key_padding)
         first, count = random.randrange(20_000), count or random.choice([300, 3000, 10_000])
         keys = [b"%s%06d%s" % (prefix, number, padding) for number in range(first, first + count)]
         self.used_keys += random.sample(keys, 20)

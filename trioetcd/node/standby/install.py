@@ -19,6 +19,7 @@ from trioetcd.node.consensus.snapshotting import IncomingSnapshot, Snapshotter
 from trioetcd.node.consensus.wal_writer import WalWriter
 from trioetcd.raft.storage import MemoryStorage
 from trioetcd.raft.types import SnapshotMetadata
+from trioetcd.scheduling.slicing.runner import run_slices
 from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.engine.transfer import TransferDamage, write_pairs
@@ -116,6 +117,8 @@ class StagedInstall:
                     await self._write(incoming, bytes(step))
                     step.clear()
                 await trio.lowlevel.checkpoint()
+        # The new engine would vouch for the pairs that it keeps, even if a damaged table has hidden some.
+        await run_slices(self._machine.engine.check_contents(with_records=False), has_priority=True)
         await self._write(incoming, bytes(step))
 
     async def _write(self, incoming: IncomingSnapshot, data: bytes) -> None:

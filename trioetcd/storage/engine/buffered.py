@@ -13,8 +13,10 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
+from pathlib import Path
 from typing import Final, Protocol, Self
 
+from trioetcd.scheduling.slicing import Slices
 from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, Rewriting, TidySlices, View
 
 WriteSlices = Iterator[Callable[[], None] | None]
@@ -46,6 +48,10 @@ class BufferedEngine:
         self._in_flight: dict[bytes, bytes | None] = {}
         self._buffered_bytes = 0
         self._base_bytes = 0  # as last measured
+
+    @property
+    def path(self) -> Path:
+        return self.base.path
 
     @property
     def flusher(self) -> Flusher | None:
@@ -86,6 +92,9 @@ class BufferedEngine:
         self._buffered_bytes += size_bytes
         self.accepted_batches += 1
         self._flusher.note_write()
+
+    def load(self, batch: Batch, /) -> None:
+        self.write(batch)
 
     def flush(self, keys_max: int) -> WriteSlices:
         """Write everything buffered so far to the base engine, preparing `keys_max` keys per slice."""
@@ -128,6 +137,9 @@ class BufferedEngine:
 
     def check_files(self) -> None:
         self.base.check_files()
+
+    def check_contents(self, *, with_records: bool) -> Slices[None]:
+        return self.base.check_contents(with_records=with_records)
 
     def release_removed(self) -> Callable[[], None] | None:
         return self.base.release_removed()

@@ -19,6 +19,9 @@ BLOCK_BYTES: Final = 4096  # the typical file system allocation unit
 CURRENT: Final = "CURRENT"
 """The file that names the manifest; without it there is no database."""
 
+TALLIED: Final = "TALLIED"
+"""See `leveldb_tally.py`."""
+
 STAGED_SUFFIX: Final = ".staged"
 """See `staged_values.py`."""
 
@@ -26,7 +29,7 @@ _TABLE_SUFFIXES: Final = (".ldb", ".sst")
 _LINKED_SUFFIXES: Final = (*_TABLE_SUFFIXES, STAGED_SUFFIX)
 _DATA_SUFFIXES: Final = (".log", *_TABLE_SUFFIXES)
 _NOT_COPIED: Final = frozenset(("LOCK", "LOG", "LOG.old"))
-DATABASE_FILE_NAME: Final = re.compile(r"(CURRENT|LOCK|LOG|SYNCED|MANIFEST-\d+)(\.\w+)?|\d+\.\w+")
+DATABASE_FILE_NAME: Final = re.compile(r"(CURRENT|LOCK|LOG|SYNCED|TALLIED|MANIFEST-\d+)(\.\w+)?|\d+\.\w+")
 _FIRST_MANIFEST: Final = b"MANIFEST-000001\n"  # LevelDB replaces it before the creation is complete
 
 

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Self
 
 from sortedcontainers import SortedDict
 
+from trioetcd.scheduling.slicing import Slices
 from trioetcd.storage.engine.protocol import Batch
 
 
 class MemoryEngine:
     """An `Engine` that keeps its data in memory and ignores `sync`."""
+
+    path = Path("(in memory)")
 
     def __init__(self) -> None:
         # Copy-on-write: a write copies the map if any view or iterator is still reading it.
@@ -34,6 +38,9 @@ class MemoryEngine:
             else:
                 pairs[key] = value
 
+    def load(self, batch: Batch, /) -> None:
+        self.write(batch)
+
     def barrier(self) -> Callable[[], None]:
         return lambda: None
 
@@ -54,6 +61,10 @@ class MemoryEngine:
 
     def check_files(self) -> None:
         """Do nothing, because there are no files."""
+
+    def check_contents(self, *, with_records: bool) -> Slices[None]:  # noqa: ARG002 - required by the protocol
+        """Do nothing, because memory loses no pairs."""
+        yield from ()
 
     def settle(self) -> None:
         """Do nothing, because there is no background work."""

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
+from pathlib import Path
 from typing import Protocol, Self, runtime_checkable
 
+from trioetcd.scheduling.slicing import Slices
+
 Batch = Collection[tuple[bytes, bytes | None]]
-"""(key, value) pairs to write in order. A value of None deletes the key."""
+"""(key, value) pairs to write in order. A value of None deletes the key.
+
+An MVCC record may be deleted only if it is stored, or is newer than every record of an earlier batch. Otherwise the
+engine miscounts its records, and reports damage.
+"""
 
 TidySlices = Iterator[Callable[[], None] | None]
 """Run each function in a thread before the next slice. For None, let readers proceed for a few milliseconds."""
@@ -25,7 +32,8 @@ class Reader(Protocol):
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [start, end) in key order. An `end` of None is unbounded.
 
-        Writes made after iteration starts are not visible.
+        Writes made after iteration starts are not visible. A range that includes all MVCC records ends with
+        `EngineDamage` if one of them is lost. The range of all keys also does so for any other pair.
         """
         ...
 
@@ -49,7 +57,7 @@ class LargeBatch(Protocol):
     """A batch that is built incrementally and then written atomically. A member's is in `leveldb.py`."""
 
     def add(self, batch: Batch, /) -> None:
-        """Append changes to the batch."""
+        """Append changes to the batch. Only one call may change a given MVCC record."""
         ...
 
     def write(self) -> None:
@@ -63,8 +71,17 @@ class Engine(Reader, Protocol):
     A member's engine is `leveldb.LevelEngine`, which the state machine uses through a `buffered.BufferedEngine`.
     """
 
+    @property
+    def path(self) -> Path:
+        """The location to name in errors."""
+        ...
+
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
         """Apply a batch atomically. With `sync`, it and all earlier batches are durable on return."""
+        ...
+
+    def load(self, batch: Batch, /) -> None:
+        """Like `write`, but faster for filling a new engine in key order. It counts as damaged until a `write`."""
         ...
 
     def barrier(self) -> Callable[[], None]:
@@ -101,6 +118,10 @@ class Engine(Reader, Protocol):
 
     def check_files(self) -> None:
         """Raise `EngineDamage` if a file is missing or has the wrong size. File contents are not read."""
+        ...
+
+    def check_contents(self, *, with_records: bool) -> Slices[None]:
+        """Read all pairs, or all except the MVCC records, and raise `EngineDamage` if one is lost or stale."""
         ...
 
     def release_removed(self) -> Callable[[], None] | None:

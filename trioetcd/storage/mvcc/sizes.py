@@ -34,6 +34,19 @@ class RecordSizes:
         size_bytes = items[bisect_left(items, first)] - first
         return self._large[rev] if size_bytes == _LARGE else size_bytes
 
+    def count(self, first: int, end: int) -> int:
+        """Return the number of records from revision `first` up to, but not including, `end`."""
+        buckets, numbers = self._buckets, range(first >> BUCKET_SHIFT, (end >> BUCKET_SHIFT) + 1)
+        # After a restore, a range can span a million buckets that do not exist.
+        found = buckets.keys() & numbers if len(numbers) <= len(buckets) else filter(numbers.__contains__, buckets)
+        return sum(map(len, map(buckets.__getitem__, found))) - self._split(first)[0] - self._split(end)[1]
+
+    def _split(self, rev: int) -> tuple[int, int]:
+        """Return how many records in the bucket of `rev` are before it, and how many are not."""
+        items = self._buckets.get(rev >> BUCKET_SHIFT, ())
+        before = bisect_left(items, (rev & OFFSET_MASK) << _SIZE_BITS)
+        return before, len(items) - before
+
     def pop(self, rev: int) -> int:
         """Remove a record and return its size."""
         number, first = rev >> BUCKET_SHIFT, (rev & OFFSET_MASK) << _SIZE_BITS

@@ -89,7 +89,7 @@ def _load(snapshot: Path, engine: Engine, generation: Generation) -> None:
             batch.append(pair)
             size_bytes += len(pair[1])
             if size_bytes >= _LOAD_BYTES:
-                engine.write(batch)
+                engine.load(batch)
                 batch, size_bytes, loaded_bytes = [], 0, loaded_bytes + size_bytes
                 generation.archive.progress(f"{generation.name}: loaded {loaded_bytes // 10**6} MB of the snapshot")
     engine.write(batch)
