@@ -9,7 +9,7 @@ import re
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -107,14 +107,14 @@ class Page:
         text = await self.value("document.body.innerText")
         raise PageError(f"not within {seconds_max} s: {expression}\nthe page said {self.problems}\nand shows:\n{text}")
 
-    async def click(self, element: str) -> None:
-        """Click the center of the element that an expression returns."""
+    async def click(self, element: str, *, times: int = 1) -> None:
+        """Click the center of the element that an expression returns. The pointer stays there for a double click."""
         await self.wait(element)
         await self.value(f"{element}.scrollIntoView({{block: 'nearest'}})")
         place = await self.value(f"{element}.getBoundingClientRect().toJSON()")
         x, y = place["x"] + place["width"] / 2, place["y"] + place["height"] / 2
-        for kind in ("mousePressed", "mouseReleased"):
-            await self.send("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+        for number, kind in product(range(1, times + 1), ("mousePressed", "mouseReleased")):
+            await self.send("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=number)
 
     async def write(self, text: str) -> None:
         """Replace the text of the focused element by typing."""

@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.ui.browser import browsing, chromium
+from tests.ui.dashboard import VALUE, says, shows
 from trioetcd.api.errors import Code
 from trioetcd.cli import main
 from trioetcd.testing.server import MemoryServer
@@ -35,3 +36,12 @@ async def test_a_link_to_the_keys_of_a_standby_works_whatever_its_refusal_says(
         await page.open(f"{standby_url}/ui/#/keys")
         found = "document.querySelector('.found').textContent"
         assert await page.wait(f"{found} || document.body.textContent.match('reworded')") == "1 key"
+
+
+async def test_a_standby_has_a_banner_and_its_keys_are_read_only(standby_url: str, tmp_path: Path) -> None:
+    async with browsing(chromium(), tmp_path) as page:
+        await page.open(f"{standby_url}/ui/#/keys?key=k")
+        await says(page, "This cluster is a standby", "#notices")
+        await shows(page, "v")
+        await says(page, "Read-only: this cluster is a standby.", ".key")
+        assert await page.value(f"{VALUE}.readOnly")

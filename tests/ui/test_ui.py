@@ -19,6 +19,7 @@ from tests.harness.certificates import issue_for_days
 from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import Refused, b64, call, everything, put
 from tests.ui.browser import Page, browsing, chromium
+from tests.ui.dashboard import enable_auth, fill, link, log_in, texts
 from trioetcd import __version__
 from trioetcd.api import messages as m
 from trioetcd.client import blocking
@@ -141,8 +142,7 @@ async def test_the_ui_shows_and_edits_binary_keys_and_values_without_loss(cluste
             "[...document.querySelectorAll('.keys a')].find(a => a.textContent.startsWith('b\\\\x00\\\\xff'))"
         )
         assert await page.wait("document.querySelector('#value').value") == "00 01 0d ff"
-        await page.click("document.querySelector('#value')")
-        await page.write("00 01 0d fe")
+        await fill(page, "00 01 0d fe")
         await page.click("document.querySelector('.key button.main')")
         await page.wait("document.querySelector('.status').textContent === 'Saved.'")
         assert call(server, "/v3/kv/range", {"key": "YgD/XA=="})["kvs"][0]["value"] == "AAEN/g=="
@@ -159,14 +159,6 @@ async def test_the_ui_shows_and_edits_binary_keys_and_values_without_loss(cluste
         })()""")
         assert lost == 0
         assert page.problems == []
-
-
-def texts(selector: str) -> str:
-    return f"[...document.querySelectorAll({selector!r})].map(e => e.textContent)"
-
-
-def link(text: str) -> str:
-    return f"[...document.querySelectorAll('a, button')].find(e => e.textContent.startsWith({text!r}))"
 
 
 async def test_the_key_browser_shows_folder_key_counts_paginates_and_updates_live(
@@ -233,27 +225,20 @@ async def test_pretty_printing_json_changes_only_whitespace(cluster: list[Server
     formatted = '{\n  "id": 12345678901234567890,\n  "2": [\n    1.0,\n    {}\n  ],\n  "1": "a, \\"b\\": {"\n}'
     put(server, "json", original)
 
-    def stored() -> str:
-        return call(server, "/v3/kv/range", {"key": b64("json")})["kvs"][0]["value"]
-
-    async def save(text: str, status: str) -> None:
-        await page.click(editor)
-        await page.write(text)
-        await page.click("document.querySelector('.key button.main')")
-        await page.wait(f"document.querySelector('.status').textContent.startsWith({status!r})")
-
     async with browsing(chromium(), tmp_path) as page:
         await page.look()
         await page.open(f"{server.client_url}/ui/#/keys?prefix=json&key=json")
-        assert await page.wait(f"{editor}.value") == formatted
-        for name, shown in (("text", original), ("json", formatted)):
+        assert await page.wait(f"!{editor}.readOnly && {editor}.value") == original
+        for name, shown in (("json", formatted), ("text", original)):
             await page.click(f"document.querySelector('input[value={name}]')")
-            assert await page.value(f"{editor}.value") == shown
+            assert await page.value(f"[{editor}.value, {editor}.readOnly]") == [shown, name == "json"]
             assert await page.value("document.querySelector('.key button.main').disabled")
-        await save('{"id": ', "This value is not valid JSON")
-        assert stored() == b64(original)
-        await save(formatted.replace("1.0", "2.0"), "Saved.")
-        assert stored() == b64(r'{"id":12345678901234567890,"2":[2.0,{}],"1":"a, \"b\": {"}')
+        compact = r'{"id":12345678901234567890,"2":[1.0,{}],"1":"a, \"b\": {"}'
+        for action, expected in (("Indent JSON", formatted), ("Compact JSON", compact)):
+            await page.click(link(action))
+            await page.click("document.querySelector('.key button.main')")
+            await page.wait("document.querySelector('.status').textContent === 'Saved.'")
+            assert call(server, "/v3/kv/range", {"key": b64("json")})["kvs"][0]["value"] == b64(expected)
         assert page.problems == []
 
 
@@ -266,6 +251,8 @@ async def test_the_ui_shows_a_diff_between_versions_of_a_key(cluster: list[Serve
     async with browsing(chromium(), tmp_path) as page:
         await page.look(height=760)
         await page.open(f"{server.client_url}/ui/#/keys?prefix=shop/&key=shop/checkout")
+        await page.wait("document.querySelectorAll('.history li').length === 3")
+        await page.wait(link("Delete"))  # the buttons move the history down
         await page.click(link("Diff"))
         await page.wait("document.querySelector('.diff')")
         changed = await page.value(texts("ins, del"))
@@ -338,29 +325,6 @@ async def test_an_open_key_shows_the_changes_made_while_it_was_not_watched(clust
         await page.value("history.back()")
         await page.wait("document.querySelector('#value').value === 'new'")
         assert page.problems == []
-
-
-async def log_in(page: Page, name: str, password: str) -> None:
-    await page.click("document.querySelector('#user')")
-    await page.write(name)
-    await page.press("Tab")
-    await page.write(password)
-    await page.press("Enter")
-    await page.wait(f"document.querySelector('#logout:not([hidden])').textContent === 'Log out {name}'")
-
-
-def enable_auth(server: Server) -> None:
-    """Create root, and ann, who may read `app/`."""
-    for path, body in (
-        ("user/add", {"name": "root", "password": "r"}),
-        ("user/add", {"name": "ann", "password": "a"}),
-        ("role/add", {"name": "reader"}),
-        ("role/grant", {"name": "reader", "perm": {"permType": "READ", "key": b64("app/"), "range_end": b64("app0")}}),
-        ("user/grant", {"user": "root", "role": "root"}),
-        ("user/grant", {"user": "ann", "role": "reader"}),
-        ("enable", {}),
-    ):
-        call(server, f"/v3/auth/{path}", body)
 
 
 @pytest.fixture

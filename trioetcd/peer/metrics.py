@@ -14,6 +14,7 @@ def peer_metrics(transport: Transport) -> tuple[PeerMetrics, ...]:
         PeerMetrics(
             peer_id=one.id,
             is_active=one.id in active,
+            inactive_since=one.inactive_since,
             sent_bytes=one.sent_bytes,
             received_bytes=one.received_bytes,
             sent_failures=one.sent_failures,

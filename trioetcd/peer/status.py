@@ -59,6 +59,7 @@ class PeerCounters:
     sent_failures: int = 0
     received_failures: int = 0
     disconnections: int = 0
+    inactive_since: float | None = None  # when the last stream was lost, or the first attempt failed
     dropped_messages: int = 0
     snapshots_sent: int = 0
     snapshots_failed: int = 0
@@ -116,7 +117,7 @@ class Activity:
         self._live.add(channel)
         if self.active_since is None:
             self.active_since = trio.current_time()
-            self._outage = self.failure = None
+            self._outage = self.failure = self._counters.inactive_since = None
             self._log.info(f"the connection with peer {self._peer_id:x} became active", peer_id=f"{self._peer_id:x}")
 
     def down(self, channel: str, reason: str) -> None:
@@ -125,6 +126,8 @@ class Activity:
         if self._live:
             return
         self.failure = reason
+        if self._counters.inactive_since is None:
+            self._counters.inactive_since = trio.current_time()
         if self.active_since is not None:
             self.active_since = None
             self._counters.disconnections += 1

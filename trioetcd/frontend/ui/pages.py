@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from trioetcd.api.errors import ApiError
 from trioetcd.api.json_codec import encode_unary_error
 from trioetcd.frontend.http.response_headers import JSON, TEXT, Cors
-from trioetcd.frontend.http.routes import Route
+from trioetcd.frontend.http.routes import Fixed, Route
 from trioetcd.frontend.http.unary import ErrorHeaders
 from trioetcd.frontend.metadata import call_context
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection, prepare_head
@@ -82,7 +82,10 @@ class OverviewPage:
 
 
 def ui_routes(*, overview: GetOverview) -> dict[str, Route]:
+    # The router's own redirect is absolute, so it would drop the path prefix of a reverse proxy.
+    redirect = Fixed(Cors(()), 307, ((b"Location", b"ui/"),), b"")
     return {
+        PATH.removesuffix("/"): Route(redirect, frozenset()),
         PATH: Route(StaticFiles(), _GET, b"GET"),
         PATH + "overview": Route(OverviewPage(overview), _GET, b"GET"),
     }

@@ -1,9 +1,9 @@
 // The application shell: routing, cluster status, login and theme.
 
-import { ApiError, hasToken, login, logout } from "./api.js";
+import { ApiError, hasToken, isDenied, login, logout, ownMember } from "./api.js";
 import { ClientsView } from "./clients.js";
-import { ClusterView, certificateNotice, quorumNotice, standbyNotice, summary } from "./cluster.js";
-import { h, setText } from "./dom.js";
+import { ClusterView, certificateNotice, lostQuorum, quorumNotice, standbyNotice, summary } from "./cluster.js";
+import { duration, h, setText } from "./dom.js";
 import { KeysView } from "./keys.js";
 import { LeasesView } from "./leases.js";
 import { poll } from "./poll.js";
@@ -13,14 +13,17 @@ const find = (id) => document.getElementById(id);
 const views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
 const main = find("main");
 let showing = null; // an AbortController for the current view's requests
-let polling = new AbortController();
-let elsewhere = []; // [name, URL] of the dashboard on the other members
+let polling = null; // an AbortController for the overview's requests
+let updatedAt = null; // when the last overview arrived
+let elsewhere = []; // [name, URL] of the dashboard on the other voting members
 let isAsking = false; // whether the login form is shown
 
 const ALARMS = {
   NOSPACE: "The database is full, so writes are rejected. Delete keys and compact, or raise the quota. If the alarm stays active, disarm it.",
   CORRUPT: "Writes are rejected. Either the members' data is inconsistent (compare their hashes), or promoting a standby has fenced this cluster.",
 };
+
+const LEARNER = "This member is a learner, which serves no keys, leases or logins. Use the dashboard of a voting member.";
 
 const CERTIFICATE_HINT = " A client certificate logs you in if it names an existing user and the member runs with --ui-cert-auth.";
 
@@ -56,42 +59,52 @@ const notices = new Map();
 
 /** Show a notice followed by links. A null `kind` removes it. */
 function notice(id, kind, text, links = []) {
-  const shown = notices.get(id);
-  if (!kind) {
-    shown?.remove();
+  const look = JSON.stringify([kind, links]);
+  if (notices.get(id)?.look !== look) {
+    notices.get(id)?.element.remove();
     notices.delete(id);
-  } else if (shown) {
-    shown.className = `notice ${kind}`;
-    setText(shown.firstChild, text);
-  } else {
-    const element = h("p", { class: `notice ${kind}` }, h("span", {}, text), ...links.map(([name, href]) => h("a", { href }, name)));
-    notices.set(id, element);
+    if (!kind) return;
+    const words = h("span");
+    const element = h("p", { class: `notice ${kind}` }, words, ...links.map(([name, href]) => h("a", { href }, name)));
+    notices.set(id, { look, words, element });
     find("notices").append(element);
   }
+  setText(notices.get(id).words, text);
+}
+
+function setState(kind, text) {
+  find("state").className = `state ${kind}`;
+  setText(find("state"), text);
+}
+
+function onFailure(error) {
+  if (isDenied(error)) askToLogIn(); // the user of the token or the certificate does not exist
+  if (error.needsLogin || isDenied(error)) {
+    if (isAsking) setState("", "Not logged in");
+    return;
+  }
+  setState("bad", error.isRefusal ? "This member refuses the request" : "This member is not responding");
+  if (isAsking) return;
+  main.classList.add("stale");
+  views.cluster.interrupt();
+  const age = updatedAt ? `Showing the last known state, from ${duration((Date.now() - updatedAt) / 1000)} ago` : "Nothing is known yet";
+  notice("gone", "warn", `${age}: ${error.message}.${elsewhere.length ? " Try the dashboard on another member:" : ""}`, elsewhere);
 }
 
 function onOverview(cluster, error) {
-  const state = find("state");
-  if (error) {
-    if (error.status === 403 && !hasToken()) askToLogIn(); // the certificate's user does not exist
-    if (isAsking) return;
-    state.className = "state bad";
-    setText(state, "This member is not responding");
-    main.classList.add("stale");
-    views.cluster.interrupt();
-    notice("gone", "warn", "Showing the last known state. Try the dashboard on another member:", elsewhere);
-    return;
-  }
+  if (error) return onFailure(error);
+  if (isAsking) return cluster.auth ? setState("", "Not logged in") : begin(); // authentication may have been disabled
+  updatedAt = Date.now();
   main.classList.remove("stale");
+  main.classList.toggle("no-quorum", Boolean(lostQuorum(cluster)));
   notice("gone", null);
-  elsewhere = cluster.members.filter((member) => member.id !== cluster.id && member.overview)
+  elsewhere = cluster.members.filter((member) => member.id !== cluster.id && member.overview && !member.is_learner)
     .flatMap((member) => member.client_urls.filter((url) => /^https?:/.test(url)).map((url) => [member.name, `${url}/ui/`]));
-  const [kind, text] = summary(cluster);
-  state.className = `state ${kind}`;
-  setText(state, text);
+  setState(...summary(cluster));
   find("logout").hidden = !cluster.auth;
   find("logout").disabled = !hasToken(); // a page cannot make the browser stop presenting a certificate
   setText(find("logout"), hasToken() ? `Log out ${cluster.user}` : `${cluster.user} (certificate)`);
+  notice("learner", ownMember(cluster)?.is_learner ? "warn" : null, LEARNER, elsewhere);
   for (const name of Object.keys(ALARMS)) {
     const raised = cluster.alarms.some((one) => one.alarm === name);
     notice(name, raised ? "bad" : null, ALARMS[name]);
@@ -104,45 +117,62 @@ function onOverview(cluster, error) {
 }
 
 function begin() {
+  isAsking = false;
+  setState("", "Connecting…");
   show();
+  polling?.abort();
   polling = new AbortController();
   poll(onOverview, polling.signal);
+}
+
+function whyLoginFailed(error) {
+  if (/not supported for learner/.test(error.message)) return LEARNER;
+  if (/no leader|leader changed|request timed out|deadline exceeded/.test(error.message)) {
+    return `A login needs a quorum, and this member could not reach one (${error.message}). Start or reconnect the members that are down.`;
+  }
+  return error.code === undefined ? `Could not log in: ${error.message}` : error.message;
 }
 
 function askToLogIn() {
   if (isAsking) return;
   isAsking = true;
+  logout();
   showing?.abort();
-  polling.abort();
+  main.classList.remove("stale");
+  for (const id of notices.keys()) notice(id, null);
+  const previous = views.keys.cluster?.user;
   find("logout").hidden = true;
   const name = h("input", { id: "user", autocomplete: "username", required: true });
   const password = h("input", { id: "password", type: "password", autocomplete: "current-password", required: true });
   const failure = h("p", { class: "failure", role: "alert" });
+  const submit = h("button", { class: "main" }, "Log in");
   const form = h("form", { class: "login panel", onsubmit: async (event) => {
     event.preventDefault();
+    const user = name.value;
+    setText(failure, "");
+    setText(submit, "Logging in…");
+    submit.disabled = true;
     try {
-      await login(name.value, password.value);
+      await login(user, password.value);
     } catch (error) {
-      setText(failure, error.message);
+      setText(failure, whyLoginFailed(error));
+      setText(submit, "Log in");
+      submit.disabled = false;
       return;
     }
-    const previous = views.keys.cluster?.user;
-    if (previous && previous !== name.value) {
-      views.keys.pane.leave();
-      views.keys.pane.drafts.clear();
+    if (previous && previous !== user) {
+      views.keys.pane.editors.clear();
       location.reload(); // the views still hold what the previous user could read
-      return;
+    } else {
+      begin();
     }
-    isAsking = false;
-    begin();
   } },
   h("h2", {}, "Log in"), h("p", {}, "Authentication is required.", location.protocol === "https:" ? CERTIFICATE_HINT : ""),
+  previous && views.keys.pane.unfinished.length ? h("p", {}, `Your unsaved edits are kept only if you log in as ${previous}.`) : null,
   h("div", { class: "field" }, h("label", { for: "user" }, "User"), name),
   h("div", { class: "field" }, h("label", { for: "password" }, "Password"), password),
-  failure, h("button", { class: "main" }, "Log in"));
-  const state = find("state");
-  state.className = "state";
-  setText(state, "Not logged in");
+  failure, submit);
+  setState("", "Not logged in");
   main.replaceChildren(form);
   name.focus();
 }
@@ -159,10 +189,7 @@ setTheme(localStorage.getItem("trioetcd-theme") ?? "auto");
 find("theme").addEventListener("click", () => {
   setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]);
 });
-find("logout").addEventListener("click", () => {
-  logout();
-  askToLogIn();
-});
+find("logout").addEventListener("click", askToLogIn);
 find("skip").addEventListener("click", (event) => {
   event.preventDefault();
   main.focus();
@@ -170,6 +197,6 @@ find("skip").addEventListener("click", (event) => {
 window.addEventListener("login-needed", askToLogIn);
 window.addEventListener("hashchange", show);
 window.addEventListener("beforeunload", (event) => {
-  if (views.keys.pane.hasDraft || views.keys.pane.drafts.size) event.preventDefault(); // the browser asks for confirmation
+  if (views.keys.pane.unfinished.some((editor) => editor.isEdited)) event.preventDefault(); // the browser asks for confirmation
 });
 begin();

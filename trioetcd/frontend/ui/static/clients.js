@@ -40,7 +40,8 @@ export class ClientsView {
         }
       } catch (error) {
         if (signal.aborted) return;
-        this.draw([], error.status === 403 ? "Only a user with the root role can see the clients." : `Request failed: ${error.message}`, "");
+        if (error.status === 403) this.draw([], "Only a user with the root role can see the clients.", "");
+        else this.draw([], "", `Request failed: ${error.message}`);
       }
       await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));
     }

@@ -63,7 +63,7 @@ export function renderDiff(before, after) {
     if (elements.length >= LINES_MAX) return [...elements, note(`${plural(lines.length - at, "more line")} not shown`)];
     if (skipped) elements.push(note(plural(skipped, "unchanged line")));
     skipped = 0;
-    elements.push(h({ "+": "ins", "-": "del", " ": "div" }[sign], {}, `${sign} ${line}`));
+    elements.push(h({ "+": "ins", "-": "del", " ": "div" }[sign], {}, `${sign} ${line.replace("\r", sign === " " ? "" : "␍")}`));
   }
   return skipped ? [...elements, note(plural(skipped, "unchanged line"))] : elements;
 }

@@ -28,6 +28,24 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** Show an error in a status line. The next `setText` restores the line's own look. */
+export function setFailure(element, text) {
+  element.replaceChildren(h("span", { class: "failure" }, text));
+}
+
+/** Set a field's value only if it changed, and keep the selection. */
+export function setValue(field, value) {
+  if (field.value === value) return;
+  const { selectionStart, selectionEnd } = field;
+  field.value = value;
+  if (document.activeElement === field) field.setSelectionRange(selectionStart, selectionEnd);
+}
+
+/** The nodes of a key's name. Right-to-left words are isolated, or they would change places with their neighbors. */
+export function keyName(shown) {
+  return shown.split(/([\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc]+)/).map((part, at) => (at % 2 ? h("bdi", {}, part) : part));
+}
+
 /** Make a list's children match `names`. Existing elements are reused, which preserves focus and scroll position. */
 export function reconcile(list, names, make) {
   const known = new Map(Array.from(list.children, (element) => [element.dataset.name, element]));

@@ -1,11 +1,13 @@
 // Presents the flat key space as folders separated by "/".
 
 import { call } from "./api.js";
-import { fromBase64, prefixEnd, showKey, toBase64 } from "./bytes.js";
+import { compare, fromBase64, isBefore, isUnbounded, prefixEnd, showKey, toBase64 } from "./bytes.js";
 
 const SLASH = 0x2f;
 const BATCH_KEYS = 200;
 const SEARCH_BATCH_KEYS = 5000;
+
+const lenient = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** The folder directly under `prefix` that contains `key`, or null. A leading slash is part of the folder's name. */
 export function folderOf(key, prefix) {
@@ -13,26 +15,33 @@ export function folderOf(key, prefix) {
   return at < 0 ? null : key.subarray(0, at + 1);
 }
 
-/** The range of keys that start with `prefix`, beginning at `from`. */
-export function rangeOf(prefix, from = prefix) {
-  return { key: toBase64(from.length ? from : Uint8Array.of(0)), range_end: toBase64(prefixEnd(prefix)) };
+/** The keys that start with `prefix`, limited to the range from `from` to `to` if any of them are in it. */
+export function scopeOf(prefix, from, to) {
+  const whole = { prefix, start: prefix.length ? prefix : Uint8Array.of(0), end: prefixEnd(prefix), isLimited: false };
+  if (!to.length || !isBefore(from, whole.end) || !isBefore(whole.start, to)) return whole;
+  const start = compare(from, whole.start) > 0 ? from : whole.start;
+  const end = isUnbounded(to) || !isBefore(to, whole.end) ? whole.end : to;
+  return { prefix, start, end, isLimited: start !== whole.start || end !== whole.end };
 }
 
+/** The range of a request for the keys in a scope, beginning at `from`. */
+export const rangeOf = ({ start, end }, from = start) => ({ key: toBase64(from), range_end: toBase64(end) });
+
 /**
- * List up to `limit` keys and folders under `prefix`, all at one revision. `next` is the first key not listed, or null.
+ * List up to `limit` keys and folders in a scope, all at one revision. `next` is the first key not listed, or null.
  *
  * A large folder is skipped, not read: its size is the difference between the key counts before and after it.
  */
-export async function listFolder(prefix, limit, signal) {
-  const read = (from, revision) => call("kv/range", { ...rangeOf(prefix, from), revision, limit: BATCH_KEYS, keys_only: true }, signal);
-  let batch = await read(prefix);
+export async function listFolder(scope, limit, signal) {
+  const read = (from, revision) => call("kv/range", { ...rangeOf(scope, from), revision, limit: BATCH_KEYS, keys_only: true }, signal);
+  let batch = await read(scope.start);
   const rows = new Map(); // displayed name -> { key, version } for a key, { key, size } for a folder
   const listing = { rows, total: Number(batch.count ?? 0), revision: batch.header.revision, next: null };
   for (;;) {
     let row;
     for (const kv of batch.kvs ?? []) {
       const key = fromBase64(kv.key);
-      const folder = folderOf(key, prefix);
+      const folder = folderOf(key, scope.prefix);
       const name = showKey(folder ?? key);
       if (!rows.has(name)) {
         if (rows.size === limit) return { ...listing, next: folder ?? key };
@@ -43,25 +52,29 @@ export async function listFolder(prefix, limit, signal) {
     }
     if (!batch.more) return listing;
     const unread = Number(batch.count) - batch.kvs.length;
-    batch = await read(row.size ? prefixEnd(row.key) : Uint8Array.from([...row.key, 0]), listing.revision);
+    const next = row.size ? prefixEnd(row.key) : Uint8Array.from([...row.key, 0]);
+    batch = isBefore(next, scope.end) ? await read(next, listing.revision) : {};
     if (row.size) row.size += unread - Number(batch.count ?? 0);
   }
 }
 
-/** Whether the part of `key` after `prefix` contains `search` as it is displayed, ignoring case. */
+const fold = (text) => text.toLowerCase().normalize();
+
+/** Whether the part of `key` after `prefix` contains `search`, ignoring case. Escapes match as they are displayed. */
 export function matches(key, prefix, search) {
-  return showKey(key.subarray(prefix.length)).toLowerCase().includes(search.toLowerCase());
+  const name = key.subarray(prefix.length);
+  return fold(lenient.decode(name)).includes(fold(search)) || (/\\[x\\]/.test(search) && fold(showKey(name)).includes(fold(search)));
 }
 
 /** Like `listFolder`, but list the matching keys at any depth. etcd cannot filter, so this reads the names of all keys. */
-export async function searchFolder(prefix, search, limit, signal) {
+export async function searchFolder(scope, search, limit, signal) {
   const rows = new Map();
-  for (let from = prefix, revision; ; ) {
-    const batch = await call("kv/range", { ...rangeOf(prefix, from), revision, limit: SEARCH_BATCH_KEYS, keys_only: true }, signal);
+  for (let from = scope.start, revision; ; ) {
+    const batch = await call("kv/range", { ...rangeOf(scope, from), revision, limit: SEARCH_BATCH_KEYS, keys_only: true }, signal);
     revision ??= batch.header.revision;
     for (const kv of batch.kvs ?? []) {
       const key = fromBase64(kv.key);
-      if (!matches(key, prefix, search)) continue;
+      if (!matches(key, scope.prefix, search)) continue;
       if (rows.size === limit) return { rows, revision, next: key };
       rows.set(showKey(key), { key, version: kv.version });
     }

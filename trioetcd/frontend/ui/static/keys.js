@@ -1,23 +1,23 @@
 // The key browser: a live list of the keys and folders under a prefix.
 
-import { accessOf } from "./access.js";
-import { call, watch } from "./api.js";
-import { compare, fromBase64, parseKey, preview, showKey, toBase64 } from "./bytes.js";
+import { UNKNOWN, accessOf, accessVersion } from "./access.js";
+import { call, isDenied, ownMember, watch } from "./api.js";
+import { compare, fromBase64, parseKey, prefixEnd, preview, showKey, toBase64 } from "./bytes.js";
 import { lostQuorum } from "./cluster.js";
-import { count, h, plural, reconcile, setText } from "./dom.js";
-import { folderOf, listFolder, matches, rangeOf, searchFolder } from "./folders.js";
+import { count, h, keyName, plural, reconcile, setText } from "./dom.js";
+import { folderOf, listFolder, matches, rangeOf, scopeOf, searchFolder } from "./folders.js";
 import { KeyPane } from "./key.js";
+import { repeat } from "./poll.js";
 
 const PAGE_ROWS = 200;
 const FEED_LINES = 40;
 const DRAW_MS = 250; // limits redraws on a busy cluster
-const RETRY_MS = 1000;
 
 export class KeysView {
   constructor() {
     this.title = "Keys";
-    this.prefix = "";
-    this.search = "";
+    this.place = { prefix: "", search: "", from: "", to: "" }; // `from` and `to` limit the list to a permitted range
+    this.opened = null; // the name of the open key
     this.rows = new Map(); // as `listFolder` returns them, with a `preview` once the value is known
     this.onScreen = new IntersectionObserver((entries) => {
       for (const entry of entries) entry.target.isOnScreen = entry.isIntersecting;
@@ -27,29 +27,37 @@ export class KeysView {
     this.path = h("p", { class: "path", role: "navigation", "aria-label": "Parent folders" });
     this.feed = [];
     this.cluster = null;
-    this.access = { mayWrite: () => false, readable: null };
+    this.access = UNKNOWN;
     this.field = h("input", { type: "search", id: "prefix", spellcheck: false, autocomplete: "off", placeholder: "all keys" });
     this.searchField = h("input", { type: "search", id: "search", spellcheck: false, autocomplete: "off", placeholder: "any text" });
     this.found = h("p", { class: "found", role: "status" });
     this.list = h("ol", { class: "keys", onkeydown: moveFocus });
     this.more = h("button", { type: "button", onclick: () => this.loadMore(), hidden: true }, "Show more");
-    this.problem = h("div", { class: "problem", hidden: true });
+    this.reason = h("p", { class: "failure", role: "alert" });
+    this.permitted = h("ul");
+    this.problem = h("div", { class: "problem", hidden: true }, this.reason, this.permitted);
+    this.unfinished = h("ul", { class: "unfinished", "aria-label": "Unfinished edits" });
     this.changes = h("ol", { class: "feed" });
     this.latest = h("section", { class: "panel latest" }, h("h3", {}, "Latest changes"),
       h("p", { class: "hint" }, "Select a key to see its value and history. Changes appear here as they happen."), this.changes);
-    this.pane = new KeyPane({ close: () => this.go({ key: null }), open: (key) => this.go({ key }) });
+    this.pane = new KeyPane({
+      close: () => this.go({}),
+      open: (key) => this.signal.aborted || this.go({ key }),
+      reasonFor: (error) => this.reasonFor(error, "this key"),
+      onChange: () => this.drawUnfinished(),
+    });
     this.side = h("div", { class: "side" }, this.latest);
     this.element = h("div", { class: "browser" },
       h("section", { class: "panel list" },
         h("form", { class: "bar", role: "search", onsubmit: (event) => {
           event.preventDefault();
-          this.go({ prefix: this.field.value, search: this.searchField.value, key: null });
+          this.go({ prefix: this.field.value, search: this.searchField.value });
         } },
         h("div", { class: "field" }, h("label", { for: "prefix" }, "Key prefix"), this.field),
         h("div", { class: "field" }, h("label", { for: "search" }, "Name contains"), this.searchField),
         h("button", {}, "Find"),
-        this.create = h("button", { type: "button", onclick: () => this.go({ key: "", isNew: true }) }, "New key")),
-        this.path, this.found, this.problem, this.list, this.more),
+        h("button", { type: "button", onclick: () => this.go({ new: "" }) }, "New key")),
+        this.path, this.found, this.problem, this.list, this.more, this.unfinished),
       this.side);
   }
 
@@ -57,112 +65,114 @@ export class KeysView {
     location.hash = this.hashOf(place);
   }
 
-  hashOf({ prefix = this.prefix, search = this.search, key, isNew = false }) {
-    const query = new URLSearchParams();
-    if (prefix) query.set("prefix", prefix);
-    if (search) query.set("search", search);
-    if (isNew) query.set("new", "");
-    else if (key !== null && key !== undefined) query.set("key", key);
+  /** The address of the current list with some changes, and with a `key` or a `new` one open. */
+  hashOf(changes) {
+    const query = new URLSearchParams(Object.entries({ ...this.place, ...changes }).filter(([name, value]) => value || name === "new"));
     return `#/keys${query.size ? `?${query}` : ""}`;
   }
 
   async update(cluster) {
-    const isOther = this.cluster?.user !== cluster.user || this.cluster?.auth !== cluster.auth;
     this.cluster = cluster;
-    if (!isOther && !this.mustAskAgain) return;
-    this.mustAskAgain = false;
-    this.access = await accessOf(cluster).catch((error) => {
-      this.mustAskAgain = error.status !== 403; // as without quorum, so the next overview asks again
-      return { mayWrite: () => false, readable: [] };
-    });
-    this.pane.setAccess(this.access);
+    const version = accessVersion(cluster);
+    if (version === this.askedFor) return;
+    this.askedFor = version;
+    const access = await accessOf(cluster).catch((error) => ({ error }));
+    if (version !== this.askedFor) return;
+    if (access.error) {
+      this.askedFor = null; // as without a quorum, so the next overview asks again
+      const reason = access.error.needsLogin ? "" : `Read-only until your permissions can be read: ${access.error.message}`;
+      this.pane.setAccess({ whyReadOnly: () => reason });
+      return;
+    }
+    if (this.access !== UNKNOWN) {
+      this.restart?.();
+      this.pane.restart?.();
+    }
+    this.access = access;
+    this.pane.setAccess(access);
   }
 
-  /** Watch the keys while the view is open. A hidden tab releases its connection, since browsers allow few per host. */
-  async show(query, signal) {
+  /** Watch the keys while the view is open. */
+  show(query, signal) {
+    this.signal = signal;
     this.navigate(query);
-    while (!signal.aborted) {
-      if (document.hidden) {
-        await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
-        continue;
-      }
-      this.following = new AbortController();
-      const stop = () => this.following.abort();
-      const hide = () => document.hidden && stop();
-      signal.addEventListener("abort", stop);
-      document.addEventListener("visibilitychange", hide);
-      try {
-        await this.follow(parseKey(this.prefix), this.following.signal);
-      } catch (error) {
-        if (!this.following.signal.aborted) this.explain(error);
-      } finally {
-        signal.removeEventListener("abort", stop);
-        document.removeEventListener("visibilitychange", hide);
-      }
-      if (!this.following.signal.aborted) await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
-    }
+    this.restart = repeat((attempt) => this.follow(attempt), (error) => this.explain(error), signal);
   }
 
   navigate(query) {
-    const prefix = query.get("prefix") ?? "";
-    const search = query.get("search") ?? "";
-    if (prefix !== this.prefix || search !== this.search) {
-      Object.assign(this, { prefix, search });
-      this.feed = [];
+    const place = Object.fromEntries(Object.keys(this.place).map((name) => [name, query.get(name) ?? ""]));
+    const { prefix, search } = place;
+    this.scope = scopeOf(parseKey(prefix), parseKey(place.from), parseKey(place.to));
+    if (JSON.stringify(place) !== JSON.stringify(this.place)) {
+      this.place = place;
       this.limit = PAGE_ROWS;
-      this.rows.clear();
-      this.list.replaceChildren();
-      this.following?.abort(); // `show` restarts with the new prefix
+      this.problem.hidden = true;
+      this.clear();
+      this.restart?.();
     }
     this.field.value = prefix;
     this.searchField.value = search;
     this.path.replaceChildren(h("a", { href: "#/keys" }, "All keys"), ...Array.from(prefix.matchAll(/.[^/]*\/?/g), (part) =>
-      h("a", { href: `#/keys?${new URLSearchParams({ prefix: prefix.slice(0, part.index) + part[0] })}` }, part[0])));
-    const [key, isNew] = [query.get("key"), query.has("new")];
-    this.side.replaceChildren(key === null && !isNew ? this.latest : this.pane.element);
-    this.element.classList.toggle("open", key !== null || isNew);
+      h("a", { href: this.hashOf({ prefix: prefix.slice(0, part.index) + part[0], search: "" }) }, ...keyName(part[0]))));
     const before = this.opened;
-    this.opened = key;
-    if (key !== null) {
-      this.pane.show(parseKey(key));
+    this.opened = query.get("key") ? showKey(parseKey(query.get("key"))) : null;
+    const isOpen = this.opened !== null || query.has("new");
+    const side = isOpen ? this.pane.element : this.latest;
+    if (!this.side.contains(side)) this.side.replaceChildren(side);
+    this.element.classList.toggle("open", isOpen);
+    if (this.opened !== null) {
+      this.pane.show(this.opened, this.signal);
       this.pane.name.focus({ preventScroll: true });
-    } else if (isNew) {
-      this.pane.create(this.prefix);
+    } else if (isOpen) {
+      this.pane.create(prefix);
     } else {
       this.pane.leave();
-      this.linkOf(before)?.focus(); // return focus to the key that was open
+      Array.from(this.list.children).find((item) => item.dataset.name === before)?.firstChild.focus();
     }
-    this.mark(key);
+    this.mark();
   }
 
-  async follow(prefix, signal) {
-    if (this.search) setText(this.found, "Searching…");
-    const listing = this.search ? searchFolder(prefix, this.search, this.limit, signal) : listFolder(prefix, this.limit, signal);
-    const { rows, total = 0, next, revision } = await listing.finally(() => void this.pane.catchUp());
-    Object.assign(this, { rows, total, next });
-    this.problem.hidden = true;
-    this.draw();
-    for await (const result of watch({ ...rangeOf(prefix), start_revision: String(BigInt(revision) + 1n) }, signal)) {
-      if (result.canceled) throw new Error(result.cancel_reason || "The watch was canceled.");
-      for (const event of result.events ?? []) this.changed(event, prefix);
+  clear() {
+    clearTimeout(this.drawing);
+    Object.assign(this, { drawing: null, feed: [], rows: new Map() });
+    this.list.replaceChildren();
+    this.changes.replaceChildren();
+    this.more.hidden = true;
+    setText(this.found, "");
+  }
+
+  async follow(signal) {
+    const { scope, limit, place: { search } } = this;
+    this.following = signal;
+    try {
+      if (search) setText(this.found, "Searching…");
+      const { rows, total = 0, next, revision } = await (search ? searchFolder(scope, search, limit, signal) : listFolder(scope, limit, signal));
+      Object.assign(this, { rows, total, next });
+      this.problem.hidden = true;
+      this.list.classList.remove("outdated");
+      this.draw();
+      for await (const events of watch(rangeOf(scope), revision, signal)) for (const event of events) this.changed(event);
+    } finally {
+      this.list.classList.add("outdated");
     }
   }
 
   /** Reload with a higher limit, so that all rows and folder sizes come from one revision. */
   loadMore() {
     this.limit *= 2;
-    this.following.abort();
+    this.restart();
   }
 
-  changed(event, prefix) {
+  changed(event) {
+    const [{ prefix }, { search }] = [this.scope, this.place];
     const key = fromBase64(event.kv.key);
     const shown = showKey(key);
     const isDeletion = event.type === "DELETE";
     const growth = isDeletion ? -1 : Number(event.kv.version === "1");
     this.total += growth;
     const isListed = this.next === null || compare(key, this.next) < 0;
-    if (isListed && (!this.search || matches(key, prefix, this.search))) {
-      const folder = this.search ? null : folderOf(key, prefix);
+    if (isListed && (!search || matches(key, prefix, search))) {
+      const folder = search ? null : folderOf(key, prefix);
       const name = folder ? showKey(folder) : shown;
       const row = folder ? { key: folder, size: (this.rows.get(name)?.size ?? 0) + growth } : rowOf(key, event.kv);
       if (isDeletion && !row.size) this.rows.delete(name);
@@ -170,7 +180,6 @@ export class KeysView {
     }
     this.feed.unshift({ shown, isDeletion, revision: event.kv.mod_revision, version: event.kv.version, at: new Date() });
     this.feed.length = Math.min(this.feed.length, FEED_LINES);
-    this.pane.changed(key, event);
     this.drawing ??= setTimeout(() => this.draw(), DRAW_MS);
   }
 
@@ -181,13 +190,14 @@ export class KeysView {
     const excess = rows.splice(this.limit);
     for (const [name] of excess) this.rows.delete(name);
     if (excess.length) this.next = excess[0][1].key;
-    if (this.search) setText(this.found, `${this.next ? "The first " : ""}${plural(rows.length, "matching key")}`);
-    else setText(this.found, `${plural(this.total, "key")}${this.next ? `, showing the first ${plural(rows.length, "row")}` : ""}`);
+    const range = this.scope.isLimited ? ` ${describeRange(this.place)}` : "";
+    if (this.place.search) setText(this.found, `${this.next ? "The first " : ""}${plural(rows.length, "matching key")}${range}`);
+    else setText(this.found, `${plural(this.total, "key")}${range}${this.next ? `, showing the first ${plural(rows.length, "row")}` : ""}`);
     this.more.hidden = !this.next;
     reconcile(this.list, rows.map(([shown]) => shown), (shown) => {
       const isFolder = Boolean(this.rows.get(shown).size);
       const item = h("li", { class: isFolder ? "folder" : null }, h("a", { href: this.hashOf(isFolder ? { prefix: shown } : { key: shown }) },
-        h("span", { class: "name" }, shown), h("span", { class: "preview" }), h("span", { class: "version" })));
+        h("span", { class: "name" }, ...keyName(shown)), h("span", { class: "preview" }), h("span", { class: "version" })));
       if (!isFolder) this.onScreen.observe(item);
       return item;
     });
@@ -199,12 +209,12 @@ export class KeysView {
       row.isFresh = false;
     });
     this.loadPreviews();
-    this.mark(new URLSearchParams(location.hash.split("?")[1]).get("key"));
+    this.mark();
     if (this.latest.isConnected) {
       this.changes.replaceChildren(...this.feed.map((one) => h("li", {},
         h("time", {}, one.at.toLocaleTimeString("en-GB")),
         h("span", { class: one.isDeletion ? "deleted" : "put" }, one.isDeletion ? "deleted" : one.version === "1" ? "created" : "changed"),
-        h("button", { type: "button", class: "link", onclick: () => this.go({ key: one.shown }) }, one.shown),
+        h("button", { type: "button", class: "link", onclick: () => this.go({ key: one.shown }) }, ...keyName(one.shown)),
         h("span", { class: "version" }, `revision ${count(one.revision)}`))));
     }
   }
@@ -215,7 +225,7 @@ export class KeysView {
       const row = this.rows.get(item.dataset.name);
       if (!item.isOnScreen || !row || row.preview !== undefined || row.isLoading) continue;
       row.isLoading = true;
-      call("kv/range", { key: toBase64(row.key) }, this.following.signal).then(({ kvs }) => {
+      call("kv/range", { key: toBase64(row.key) }, this.following).then(({ kvs }) => {
         row.preview = preview(fromBase64(kvs?.[0].value)).text;
         if (this.rows.get(item.dataset.name) === row) setText(item.firstChild.children[1], row.preview);
       }, () => {
@@ -224,35 +234,44 @@ export class KeysView {
     }
   }
 
-  linkOf(shown) {
-    return Array.from(this.list.querySelectorAll("a")).find((link) => link.firstChild.textContent === shown);
+  mark() {
+    for (const item of this.list.children) item.firstChild.ariaCurrent = item.dataset.name === this.opened ? "true" : null;
   }
 
-  mark(shown) {
-    for (const link of this.list.querySelectorAll("a")) {
-      if (link.firstChild.textContent === shown) link.setAttribute("aria-current", "true");
-      else link.removeAttribute("aria-current");
-    }
+  /** List the other keys with a draft or a failed write, which would otherwise go unnoticed. */
+  drawUnfinished() {
+    const editors = this.pane.unfinished.filter((editor) => editor !== this.pane.editor);
+    reconcile(this.unfinished, new Set(editors.map((editor) => (editor.isNew ? "" : editor.name))), (key) => h("li", {}, "Unfinished edit: ",
+      h("button", { type: "button", class: "link", onclick: () => this.go(key ? { key } : { new: "" }) }, ...keyName(key || "New key"))));
   }
 
-  reasonFor(error) {
-    if (/permission denied/.test(error.message)) return "You do not have permission to read these keys.";
+  reasonFor(error, subject) {
+    if (isDenied(error)) return `You do not have permission to read ${subject}.`;
+    if (this.cluster && ownMember(this.cluster)?.is_learner) return "Keys cannot be browsed on a learner.";
     if (this.cluster && lostQuorum(this.cluster)) return "Keys cannot be read without a quorum. They will appear when it is back.";
-    return error.message;
+    return `Could not read ${subject}: ${error.message}`;
   }
 
   explain(error) {
-    const readable = this.access.readable ?? [];
+    if (isDenied(error)) this.clear();
+    const places = new Map((isDenied(error) ? this.access.readable ?? [] : []).map(placeOf).map(([label, place]) => [this.hashOf(place), label]));
     setText(this.found, "");
-    this.rows.clear();
-    this.list.replaceChildren();
     this.more.hidden = true;
     this.problem.hidden = false;
-    this.problem.replaceChildren(h("p", {}, this.reasonFor(error)));
-    if (!readable.length) return;
-    this.problem.append(h("p", {}, "You can read these prefixes:"), h("ul", {}, ...readable.map((one) => h("li", {},
-      h("button", { type: "button", class: "link", onclick: () => this.go({ prefix: showKey(one.key), key: null }) }, showKey(one.key))))));
+    setText(this.reason, `${this.reasonFor(error, "these keys")}${places.size ? " You can read:" : ""}`);
+    reconcile(this.permitted, places.keys(), (href) => h("li", {}, h("a", { class: "link", href }, ...keyName(places.get(href)))));
   }
+}
+
+const describeRange = ({ from, to }) => `from ${from} ${to === "\\x00" ? "on" : `up to ${to}`}`;
+
+/** The label and the place of a link to the keys that a permission covers. */
+function placeOf({ key, end }) {
+  const [from, all] = [showKey(key), { prefix: "", search: "", from: "", to: "" }];
+  if (!end.length) return [from, { ...all, from, to: showKey(Uint8Array.from([...key, 0])), key: from }];
+  if (compare(end, prefixEnd(key)) === 0) return [from, { ...all, prefix: from }];
+  const range = { ...all, from, to: showKey(end) };
+  return [`the keys ${describeRange(range)}`, range];
 }
 
 function rowOf(key, kv) {

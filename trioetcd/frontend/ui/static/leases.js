@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { compare, fromBase64, showKey } from "./bytes.js";
-import { count, duration, h, plural, reconcile, setText } from "./dom.js";
+import { count, duration, h, keyName, plural, reconcile, setFailure, setText } from "./dom.js";
 
 const PAGE_LEASES = 50; // each listed lease costs one request per refresh
 const KEYS_MAX = 500;
@@ -39,11 +39,13 @@ export class LeasesView {
       const { promise: due, resolve } = Promise.withResolvers();
       this.wake = resolve;
       if (!document.hidden) {
-        await this.loadSelected(signal).catch((error) => setText(this.facts, error.message));
-        await this.loadList(signal).catch((error) => {
-          this.list.replaceChildren();
-          setText(this.found, error.message);
-        });
+        const replace = (list, status) => (error) => {
+          if (signal.aborted) return;
+          list.replaceChildren();
+          setFailure(status, error.message);
+        };
+        await this.loadSelected(signal).catch(replace(this.keys, this.facts));
+        await this.loadList(signal).catch(replace(this.list, this.found));
       }
       setTimeout(resolve, INTERVAL_MS);
       await due;
@@ -82,7 +84,7 @@ export class LeasesView {
     setText(this.facts, `${remaining(lease)}, ${plural(keys.length, "key")}${keys.length > KEYS_MAX ? `, showing ${KEYS_MAX}` : ""}`);
     reconcile(this.keys, keys.slice(0, KEYS_MAX).map(fromBase64).sort(compare).map(showKey), (key) => {
       const query = new URLSearchParams({ prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
-      return h("li", {}, h("a", { href: `#/keys?${query}` }, h("span", { class: "name" }, key)));
+      return h("li", {}, h("a", { href: `#/keys?${query}` }, h("span", { class: "name" }, ...keyName(key))));
     });
   }
 }

@@ -1,7 +1,7 @@
 // This member's Trio task tree, with where and how long each task has been waiting.
 
 import { get } from "./api.js";
-import { duration, h, plural, setText } from "./dom.js";
+import { duration, h, plural, setFailure, setText } from "./dom.js";
 
 const INTERVAL_MS = 2000;
 
@@ -25,9 +25,12 @@ export class TasksView {
       if (this.live.checked || !this.tasks.length) {
         try {
           this.tasks = await get("debug/tasks?json", signal);
+          this.tree.classList.remove("outdated");
           this.draw();
         } catch (error) {
-          setText(this.found, `Request failed: ${error.message}`);
+          if (signal.aborted) return;
+          this.tree.classList.add("outdated");
+          setFailure(this.found, `Request failed: ${error.message}`);
         }
       }
       await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));
