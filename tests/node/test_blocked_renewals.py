@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
@@ -14,6 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.frontend import keep_alive_call
 from trioetcd.node.leases import expiry
+from trioetcd.storage.alarms import RETIRING_BIT
 from trioetcd.testing.cluster import MemoryCluster
 
 ROUTES = ["leader", "follower", "proxy"]
@@ -130,13 +132,12 @@ async def test_two_streams_renew_a_lease_through_the_proxy_beside_a_blocked_one(
 @pytest.mark.slow
 @pytest.mark.parametrize("request_", [m.LeaseKeepAliveRequest, m.LeaseTimeToLiveRequest])
 @pytest.mark.parametrize("lease", [SHORT, LONG])
-async def test_a_call_follows_the_leadership_away_from_a_stalled_disk(autojump_clock, request_, lease):
+async def test_a_call_does_not_wait_for_the_stalled_disk_of_a_former_leader(autojump_clock, request_, lease):
     async with checkpointed("leader") as (cluster, client):
         (old := cluster.leader()).stall_disk()
         await ask(cluster.others(old)[0], m.PutRequest(key=b"a"))  # the leader cannot apply this
         with trio.fail_after(1.5):
             assert (await client.call(request_(ID=lease))).TTL > 0
-        assert cluster.leader() is not old
 
 
 @pytest.mark.slow
@@ -193,3 +194,49 @@ async def test_a_stream_with_too_many_blocked_leases_is_not_read(autojump_clock,
             assert sum(map(lessor.is_clearing, lessor.leases())) <= 4
             release(cluster)
             assert sorted(one.ID for one in await drain(stream)) == [*leases]
+
+
+@pytest.mark.slow(unless={"route": "leader"})
+@pytest.mark.parametrize("route", ROUTES)
+async def test_a_lease_survives_a_stall_that_keeps_the_leader_from_applying_a_committed_write(autojump_clock, route):
+    """The leader's disk stalls a moment before the others, and so before they could elect a successor."""
+    async with checkpointed(route) as (cluster, client), stream_for(client, SHORT) as stream:
+        await stream.receive()
+        (leader := cluster.leader()).stall_disk()
+        await ask(cluster.others(leader)[0], m.PutRequest(key=b"a"))
+        stall(cluster)
+        await trio.sleep(0.01)
+        for _ in range(20):
+            stream.send(m.LeaseKeepAliveRequest(ID=SHORT))
+            with trio.fail_after(0.5):
+                assert (await stream.receive()).TTL == 2
+            await trio.sleep(0.5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("write", "ttl"), [(m.LeaseRevokeRequest(ID=SHORT), 0), (m.LeaseGrantRequest(ID=3, TTL=60), 60)]
+)
+async def test_a_leader_that_cannot_apply_does_not_answer_from_a_stale_lease(autojump_clock, write, ttl):
+    async with checkpointed("leader") as (cluster, client):
+        (leader := cluster.leader()).stall_disk()
+        await ask(cluster.others(leader)[0], write)
+        stall(cluster)
+        async with stream_for(client, write.ID) as stream:
+            assert not await drain(stream, 0.8)
+            release(cluster)
+            assert ttl == (await stream.receive()).TTL
+
+
+@pytest.mark.slow
+async def test_a_leader_that_cannot_apply_its_retirement_renews_nothing(autojump_clock):
+    fence = partial(m.AlarmRequest, m.AlarmAction.ACTIVATE, alarm=m.AlarmType.CORRUPT)
+    async with checkpointed("leader") as (cluster, client):
+        follower = cluster.others(leader := cluster.leader())[0]
+        await ask(follower, fence(1))
+        await trio.sleep(0.1)
+        leader.stall_disk()
+        await ask(follower, fence(1 | RETIRING_BIT))
+        stall(cluster)
+        async with stream_for(client, SHORT) as stream:
+            assert not await drain(stream, 0.8)

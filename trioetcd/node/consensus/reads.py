@@ -3,6 +3,9 @@
 A reply counts if its request was issued for the current round, because all of the round's reads began before that.
 Each retry has a new ID: with a reused one, a delayed heartbeat response could confirm other reads that the leader
 queued in between (etcd issue 20418).
+
+A confirmed round waits until its index is applied, and so for this member's disk. If that stalls, each tick requests a
+*bare confirmation* for the callers that need only to know who leads (`wait_confirmed`).
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from trioetcd.scheduling.fairness.flows import STEP_COST
 from trioetcd.scheduling.waiters import Parked, Signal, Waiter
 
 RETRY_SECONDS: Final = 0.5
+_STALL_SECONDS: Final = 0.2
 _SLICE_SECONDS: Final = 0.02
 """How long to serve reads before yielding to other tasks."""
 _READS_PER_CLOCK_CHECK: Final = 8
@@ -76,6 +80,13 @@ class _Round:
     request_ids: set[bytes] = field(default_factory=set)  # empty once the round is confirmed
     requested_at: float = 0.0
     is_applied: bool = False  # the round is confirmed, and its index is applied
+    _stuck_at: tuple[int, float] = (-1, 0.0)  # an applied index, and when it was first seen
+
+    def is_stalled(self, applied_index: int, now: float) -> bool:
+        """Return whether nothing has been applied for a while since the confirmation. Call this on each tick."""
+        if self.request_ids or applied_index != self._stuck_at[0]:
+            self._stuck_at = applied_index, now
+        return now >= self._stuck_at[1] + _STALL_SECONDS
 
 
 class LinearizableReads:
@@ -104,6 +115,8 @@ class LinearizableReads:
         self._waiting: _Reads = deque()
         self._due = Signal()
         self._round: _Round | None = None
+        self._confirming: deque[Parked] = deque()  # the callers of `wait_confirmed`, oldest first
+        self._bare: dict[bytes, list[Parked]] = {}  # those that preceded each bare confirmation, by request ID
         self._rounds = 0
         self._failed = 0
         self._late_responses = 0
@@ -133,6 +146,17 @@ class LinearizableReads:
             parked = Parked()
             self.join(parked)
             await parked.wait()
+
+    async def wait_confirmed(self) -> bool:
+        """Like `wait_linearizable`, but return False if a quorum has confirmed the leader while applying is stalled."""
+        if self.may_read_now():
+            return True
+        parked, confirming = Parked(), self._confirming
+        while confirming and not confirming[0].is_waiting:
+            confirming.popleft()
+        confirming.append(parked)
+        self.join(parked)
+        return await parked.wait() is None
 
     def join(self, waiter: Waiter) -> None:
         """Like `wait_linearizable`, but deliver the outcome to `waiter`."""
@@ -173,7 +197,9 @@ class LinearizableReads:
         for index, request_id in read_states:
             current = self._round
             if current is None or request_id not in current.request_ids:
-                self._late_responses += 1
+                self._late_responses += request_id not in self._bare
+                for parked in self._bare.pop(request_id, ()):
+                    parked.wake(False)
                 continue
             current.request_ids.clear()
             if self._applied.applied_index >= index:
@@ -210,6 +236,8 @@ class LinearizableReads:
         """Time out overdue reads, and retry an unanswered request."""
         current, now = self._round, self._now()
         self._expire(self._waiting, now)
+        if self._confirming or self._bare:
+            self._confirm_if_stalled(now)
         if current is None:
             return
         self._expire(current.reads, now)
@@ -219,6 +247,14 @@ class LinearizableReads:
             self._due.set()
         elif current.request_ids and now >= current.requested_at + RETRY_SECONDS:
             self._request(current)
+
+    def _confirm_if_stalled(self, now: float) -> None:
+        self._confirming = deque(parked for parked in self._confirming if parked.is_waiting)
+        self._bare = {key: some for key, some in self._bare.items() if any(parked.is_waiting for parked in some)}
+        if self._confirming and self._round is not None and self._round.is_stalled(self._applied.applied_index, now):
+            request_id = self._next_id().to_bytes(8, "big")
+            self._bare[request_id] = [*self._confirming]
+            self._core.read_index(request_id)
 
     def _expire(self, reads: _Reads, now: float) -> None:
         while reads:
