@@ -2,32 +2,18 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 
 from tests.harness.calls import call, status, wait_for, wait_leader
 from tests.harness.servers import ServerError, cluster_of, http_connection, running
-from tests.harness.tiers import Unavailable, require
+from tests.harness.tiers import require
+from tests.process.stalls import stalled
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 KEY = {"key": "aw=="}
-
-
-@contextmanager
-def stalled(server, strace):
-    syncs = "fsync,fdatasync"
-    command = [strace, "-f", "-o", os.devnull, "-e", f"trace={syncs}", "-e", f"inject={syncs}:delay_exit=100s"]
-    with subprocess.Popen([*command, "-p", str(server.pid)], stderr=subprocess.PIPE, text=True) as tracer:
-        try:
-            if "attached" not in (line := tracer.stderr.readline()):
-                raise Unavailable(f"strace may not attach to a running process here: {line}")
-            yield
-        finally:
-            tracer.kill()
 
 
 def test_a_leader_with_a_stalled_disk_steps_down_and_still_serves_serializable_reads(tmp_path):

@@ -23,6 +23,7 @@ from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.client.transport.channel import Channel
 from trioetcd.client.transport.methods import METHODS
 from trioetcd.node.consensus.proposals import DROPPED
+from trioetcd.node.methods import retry_pause_seconds
 from trioetcd.node.service.kv import CATCH_UP_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
@@ -275,8 +276,10 @@ class Clients:
         extra_seconds = 0.5 * isinstance(request, m.LeaseKeepAliveRequest)  # it may wait for a revocation
         if isinstance(request, m.CompactionRequest) and request.physical:
             extra_seconds = compaction_seconds(self._world, self._model)
-        # An expired lease is left out of the follower's batch, and forwarded again to wait for its revocation.
+        # The renewal of an expired lease is blocked at first, and forwarded again after its revocation.
         has_ended = isinstance(result, m.LeaseKeepAliveResponse) and result.TTL == 0 and result.ID in start.leases
+        if has_ended and route.url == PROXY_URL:  # the proxy pauses between its checks for the member's response
+            extra_seconds += retry_pause_seconds(extra_seconds)
         deadline = self._health.deadline(route.url, start.time, extra_seconds, forwardings=1 + has_ended)
         if (
             isinstance(error, EtcdError)

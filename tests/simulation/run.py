@@ -28,6 +28,7 @@ from tests.simulation.member import ThreadedMember
 from tests.simulation.model import GUEST, Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.operations import Operations, Rig
+from tests.simulation.renewals import MixedStream
 from tests.simulation.requests import ALL_KEYS, KEYS, TTL_SECONDS_MAX
 from tests.simulation.system import Garbler, Latency, Processor, repeated_batch_ids, simulated_system
 from tests.simulation.watchers import Watcher
@@ -60,7 +61,7 @@ _LIMITS = {
     "trioetcd.node.space.quota_monitor.INTERVAL_SECONDS": 1.0,
     "trioetcd.node.maintenance.corruption._RETRY_PAUSE_FACTOR": 1,  # after a slow hash, it would outlast the recovery
 }
-_SECONDS_MAX = 120
+_SECONDS_MAX = 135
 _PROGRESS_SECONDS = 20
 
 
@@ -196,6 +197,7 @@ class _Simulation:
             peers=self._peers,
         )
         self._operations = Operations(rig, self._random)
+        self._mixed_stream = MixedStream(rig, Random(f"{self._world.seed} renewals"))
         self._background = BackgroundChecks(self._world, rig)
 
     async def _run_clients(self) -> None:
@@ -296,6 +298,8 @@ class _Simulation:
             lambda: all(map(Watcher.is_caught_up, watchers)), "every watcher to catch up", timeout_seconds=15
         )
         assert self.monitor.reached["new leader"] == elections, "the leader changed although no fault was active"
+        if self._world.focus == "leases" or self._world.seed % 5 == 0:
+            await self._mixed_stream.check()
 
     async def _check_auto_compaction(self) -> None:
         if policy := self._cluster.members[0].config.auto_compaction:
