@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from tests.simulation.state_checks import copy_of
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.scheduling.slicing import run_to_completion
@@ -78,3 +79,37 @@ def test_a_compaction_spreads_the_rebuilding_of_shards_evenly(monkeypatch):
         for key in keys[start : start + 500]:
             index.compact(key, 3)
         assert 0 < sum(map(len, rebuilt)) < 20 * 500
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("main", [2, 2_000_000_000])
+@pytest.mark.parametrize("is_loaded", [False, True])
+def test_a_deletion_takes_no_memory_in_the_index(is_loaded, main, traced):
+    def allocated_bytes():
+        """CPython rounds each small object up to 16 bytes."""
+        return sum(-(-one.size // 16) * 16 for one in tracemalloc.take_snapshot().traces)
+
+    keys, index = [b"%032d" % number for number in range(5000)], KeyIndex()
+    if is_loaded:
+        records = ((key, int.from_bytes(revision(main, sub).to_bytes(12))) for sub, key in enumerate(keys))
+        index = run_to_completion(KeyIndex.build(records))
+    else:
+        for sub, key in enumerate(keys):
+            index.add(key, revision(main, 0) + 2 * sub)
+    before = allocated_bytes()
+    index.add_tombstones(keys, range(revision(main + 1, 0, tombstone=True), revision(main + 1, len(keys)), 2))
+    assert allocated_bytes() - before < 2 * len(keys)
+    assert (index.at(keys[7], main), index.at(keys[7], main + 1)) == (revision(main, 7), 0)
+
+
+def test_a_compaction_frees_the_keys_that_its_own_revision_deleted_but_keeps_their_records():
+    machine = StateMachine.open(engine=(engine := MemoryEngine()))
+    do(machine, m.PutRequest(b"a"), m.PutRequest(b"b"), m.DeleteRangeRequest(b"a", b"c"), m.CompactionRequest(4))
+    for one in (machine, StateMachine.open(engine=(copy := copy_of(engine))), None):  # the last has only tombstones
+        store = (machine := one or StateMachine.open(engine=copy)).store
+        store.compaction.finish()
+        assert (store.index.footprint.history_bytes, len([*store.records(0, 4)])) == (0, 2)
+        assert store.compaction.count_stored(4, 4) == 2
+    do(machine, m.PutRequest(b"c"), m.CompactionRequest(5))
+    store.compaction.finish()
+    assert len([*store.records(0, 5)]) == store.compaction.count_stored(0, 5) == 1

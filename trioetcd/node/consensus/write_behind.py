@@ -31,7 +31,7 @@ PENDING_MAX: Final = 200
 """The limit on unfinished large deletions. Every key lookup checks all of them."""
 
 HELD_BYTES_MAX: Final = 64 << 20
-"""The limit on records that are held back because they must not reach the engine before a large deletion does."""
+"""The limit on puts that follow an unfinished large deletion. No snapshot can release them from the Raft log."""
 
 
 class WriteBehind(Flusher):
@@ -59,7 +59,6 @@ class WriteBehind(Flusher):
         self._may_be_due = Signal()
         self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
-        self._written_put_bytes = 0  # `counts.put_bytes` when the last completed write started
 
     def begin(self) -> None:
         """Start writing without delay, as after a large deletion."""
@@ -90,8 +89,7 @@ class WriteBehind(Flusher):
         machine = self._machine
         if not machine.is_behind:
             return machine.engine.weight < BUFFER_BYTES_MAX
-        held_bytes = machine.counts.put_bytes - self._written_put_bytes
-        return held_bytes < HELD_BYTES_MAX and len(machine.store.pending_deletions) < PENDING_MAX
+        return machine.held_bytes < HELD_BYTES_MAX and len(machine.store.pending_deletions) < PENDING_MAX
 
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
         self._waiting += 1
@@ -129,8 +127,7 @@ class WriteBehind(Flusher):
                 is_paced = self._machine.is_behind and not self._waiting
                 await trio.sleep(self._clock() - resumed if is_paced else 0)
             else:
-                started, put_bytes = self._clock(), self._machine.counts.put_bytes
+                started = self._clock()
                 await self._run_blocking(write)
                 self._observe(self._clock() - started)
-                self._written_put_bytes = put_bytes
             resumed = self._clock()

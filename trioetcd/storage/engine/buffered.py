@@ -77,7 +77,7 @@ class BufferedEngine:
 
     def view(self) -> View:
         changes = self._in_flight | self._active
-        return _OverlayView(self.base.view(), changes) if changes else self.base.view()
+        return OverlayView(self.base.view(), changes) if changes else self.base.view()
 
     def write(self, batch: Batch, /, *, sync: bool = False) -> None:
         if self._flusher is None:
@@ -155,7 +155,9 @@ class BufferedEngine:
         self.base.close()
 
 
-class _OverlayView:
+class OverlayView:
+    """A `View` of `base` with `changes` applied."""
+
     def __init__(self, base: View, changes: Mapping[bytes, bytes | None]) -> None:
         self._base = base
         self._changes = changes

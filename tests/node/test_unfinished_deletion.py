@@ -1,0 +1,67 @@
+"""A member that stops or loses power while it writes a large deletion."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.node.leases.stopped_time import StoppedTime
+from trioetcd.scheduling.slicing import SliceSize
+from trioetcd.storage.requests import RaftRequest
+from trioetcd.storage.unfinished import read_mark
+from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.testing.disk import CrashMode
+
+KEYS, PARTS = 12, 6
+SLICES = SliceSize(3, 2, 2, KEYS // PARTS, 1)
+DELETION = RaftRequest(m.DeleteRangeRequest(b"k", b"l"))
+
+
+async def fill(cluster):
+    for number in range(KEYS):
+        await cluster.client.put(f"k{number:02}", "")
+    await cluster.wait_converged()
+    await trio.sleep(1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", CrashMode)
+async def test_a_power_cut_on_all_members_at_any_step_loses_no_part_of_a_deletion(autojump_clock, mode):
+    was_marked = False
+    for step in count():
+        async with MemoryCluster(3, slice_size=SLICES, disk_seconds=0.01) as cluster:
+            await fill(cluster)
+            leader = await cluster.wait_leader()
+            await leader.parts.proposals.submit(DELETION)
+            await trio.sleep(0.005 * step)
+            is_finished = not any(member.parts.machine.is_behind for member in cluster.members)
+            was_marked |= read_mark(leader.parts.machine.engine) is not None
+            for member in cluster.members:
+                member.power_off(mode)
+            for member in cluster.members:
+                await member.wait_ended()
+            await cluster.start_all()
+            await cluster.wait_converged()
+            assert [member.parts.machine.store.index.live_count for member in cluster.members] == [0, 0, 0]
+        if is_finished:
+            break
+    assert was_marked
+
+
+async def test_a_clean_stop_finishes_a_deletion_that_begins_at_the_last_moment(autojump_clock, monkeypatch):
+    async with MemoryCluster(1, slice_size=SLICES, disk_seconds=0.01) as cluster:
+        await fill(cluster)
+        (member,) = cluster.members
+        parts = member.parts
+
+        async def delete(_):
+            await parts.proposals.submit(DELETION)
+            await cluster.wait_for(lambda: read_mark(parts.machine.engine), "the first part")
+
+        monkeypatch.setattr(StoppedTime, "save", delete)
+        await member.stop()
+        assert parts.machine.is_written
+        assert parts.machine.store.index.live_count == 0
