@@ -91,11 +91,14 @@ ON_PURPOSE: dict[str, str] = {
     **dict.fromkeys(
         (
             *("a watch without a token", "watches as alice", "a watch as an unknown user"),
-            *("a rejected watch does not affect others", "a watch continues after its permission is revoked"),
+            "a rejected watch does not affect others",
             *(f"alice watches {key!r} to {end!r}" for key, end in REFUSED_WATCHES),
         ),
         "A rejected watch is reported with ID -1, as in later etcd releases, so that clients cannot confuse it with "
         "another watch.",
+    ),
+    "a watch continues after its permission is revoked": (
+        "The stream ends with UNAVAILABLE. etcd keeps delivering keys that the user may no longer read."
     ),
     "a token issued in the future": (
         "A token with an issue time in the future is accepted, as in etcd 3.7, so that it works on a member whose "
@@ -224,6 +227,7 @@ BESIDE_NEWEST: dict[str, str] = {
         for name in ("an update to a peer URL without a scheme", "a grant that would leave wider access")
     },
     "a token in other headers": OVER_GRPC["a token in other headers"],
+    **{name: ON_PURPOSE[name] for name in ("a watch continues after its permission is revoked",)},
     **dict.fromkeys(
         ("8 keys", "14 keys", "45 keys"),
         "Keys that tie in a sort are ordered as in etcd 3.5.1. The order depends on Go's sort algorithm, which "
