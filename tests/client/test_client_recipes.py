@@ -294,9 +294,9 @@ async def test_a_namespace_is_an_isolated_key_space(autojump_clock: MockClock) -
         assert done.responses[2].response_delete_range is not None
         assert done.responses[2].response_delete_range.prev_kvs[0].key == b"k"
 
-        async with inside.lock("lock") as lock, inside.lease(10) as lease:
+        async with inside.lock("lock", owner="me") as lock, inside.lease(10) as lease:
             assert lock.key.startswith(b"lock/")
-            assert await outside.get_value(b"app/" + lock.key) == b""
+            assert await outside.get_value(b"app/" + lock.key) == b"me"
             await inside.put("leased", "", lease=lease)
             assert (await inside.lease_time_to_live(lease, keys=True)).keys == [b"leased"]
         server_lock = await inside.call(m.LockRequest(name=b"lock"))
