@@ -26,7 +26,7 @@ from trioetcd.storage.engine.scans import rescan_in_slices
 
 KEYS_MAX = 25_000
 LOG_BLOCK_BYTES = 32 << 10
-RECORD_OVERHEAD_BYTES = 7 + 12 + 5  # the record's and the batch's headers, and a put of a one-byte key
+RECORD_OVERHEAD_BYTES = 7 + 12 + 5 + 33  # the record's and the batch's headers, a put of a one-byte key, the tally
 Contents = dict[bytes, bytes]
 Batch = list[tuple[bytes, bytes | None]]
 
@@ -222,6 +222,7 @@ class EngineSteps(Scenario):
         last = manifest_of(self.directory / "db").last_sequence
         sequence = sum(BATCH_HEADER.unpack_from(batches[-1])) if batches else last + 1
         keys = [self.random_key(), *(bytes(self.random.choice([127, 128, 40_000])) for _ in range(2))]
+        keys = [key for key in keys if key not in self.contents]  # the tally would report any other as lost
         self.record([(key, None) for key in keys])
         append_deletions(self.newest_log(), sequence, keys)
         self._reopen_with(self.contents)

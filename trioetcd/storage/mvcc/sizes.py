@@ -36,6 +36,10 @@ class RecordSizes:
 
     def count(self, first: int, end: int) -> int:
         """Return the number of records from revision `first` up to, but not including, `end`."""
+        if (number := first >> BUCKET_SHIFT) == end >> BUCKET_SHIFT:  # usual for a watch
+            items = self._buckets.get(number, ())
+            before = bisect_left(items, (first & OFFSET_MASK) << _SIZE_BITS)
+            return bisect_left(items, (end & OFFSET_MASK) << _SIZE_BITS) - before
         buckets, numbers = self._buckets, range(first >> BUCKET_SHIFT, (end >> BUCKET_SHIFT) + 1)
         # After a restore, a range can span a million buckets that do not exist.
         found = buckets.keys() & numbers if len(numbers) <= len(buckets) else filter(numbers.__contains__, buckets)
