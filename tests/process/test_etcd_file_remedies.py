@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.calls import call, wait_for
 from tests.harness.servers import Server, ServerError, cluster_of, lone_member, running
 from tests.process.client import everything, put
 from tests.process.snapshots import save
@@ -106,8 +107,11 @@ def test_a_cluster_with_separate_wal_directories_is_imported(tmp_path: Path, cap
     for copy, wal_dir in zip(copies, wal_dirs, strict=True):
         shutil.copytree(wal_dir, copy / "member/wal")
 
-    assert run("utl", "import", copies[0], "--data-dir", tmp_path / "minority").exit_code == 0
-    assert "pass the data directories of a majority" in capfd.readouterr().err
+    minority = ("utl", "import", copies[0], copies[0], "--data-dir", tmp_path / "minority")
+    assert "1 of 2 voting members" in (advice := refusal(*minority))
+    assert not (tmp_path / "minority").exists()
+    assert run(*minority, *re.findall("--[a-z-]+", advice)).exit_code == 0
+    assert "acknowledged writes may be missing" in capfd.readouterr().err
 
     names = tuple(f"{name}=" for name in re.findall(r"--[a-z-]+", message.rpartition("` with ")[2]))
     new = [switched(server, "trioetcd") for server in old]
@@ -184,3 +188,24 @@ def test_a_name_that_is_not_utf8_is_deleted_in_etcd(
     )
     etcdctl("delete", b"r\xff")
     assert_imports(tmp_path / "second", "utl", "import", etcd.data_dir)
+
+
+def named_members(server: Server) -> list[str]:
+    return [one["name"] for one in call(server, "/v3/cluster/member/list", {})["members"] if "name" in one]
+
+
+def test_only_voters_count_toward_the_majority_of_an_import(tmp_path: Path) -> None:
+    voter, learner = cluster_of("etcd", tmp_path, count=2)
+    voter_url, learner_url = (f"http://127.0.0.1:{one.peer_port}" for one in (voter, learner))
+    voter.command = [*voter.command, f"--initial-cluster={voter.name}={voter_url}"]
+    learner.command = [*learner.command, "--initial-cluster-state=existing"]
+    with running(voter):
+        call(voter, "/v3/cluster/member/add", {"peerURLs": [learner_url], "isLearner": True})
+        learner.spawn()
+        try:
+            wait_for(lambda: len(named_members(voter)) == 2 or None, "the learner's name", seconds_max=60)
+        finally:
+            learner.stop()
+        put(voter, "k", "v")
+    assert "0 of 1 voting members" in refusal("utl", "import", learner.data_dir, "--data-dir", tmp_path / "new")
+    assert run("utl", "import", voter.data_dir, "--data-dir", tmp_path / "new").exit_code == 0
