@@ -5,7 +5,8 @@ is installed, etcd's Go client also runs, on one connection, to show the server'
 the large revisions of an old store, which etcd cannot restore without etcdutl.
 
 A second table compares the CPU time of scans and watches in our three clients and in aetcd. A third shows what
-the queue and the lock cost the server. If `--servers` names a release or a revision, `client_versions` runs instead.
+the queue and the lock cost the server, and a fourth what large reads do. If `--servers` names a release or a revision,
+`client_versions` runs instead.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Any, Final
 
 import trio
 
-from bench import client_versions, grpc, readers, recipes
+from bench import client_versions, grpc, large_reads, readers, recipes
 from bench.callers import CLIENTS, KEY
 from bench.clusters import KINDS, cluster
 from bench.measure import BenchError, percentile, with_servers
@@ -62,6 +63,7 @@ def _compare_libraries(options: Options) -> dict[str, Any]:
         "servers": {},
         "reads": {},
         "recipes": {},
+        "large_reads": {},
     }
     for kind in options.kinds:
         names = (*CLIENTS, GO) if has_go() else tuple(CLIENTS)
@@ -78,6 +80,8 @@ def _compare_libraries(options: Options) -> dict[str, Any]:
             results["reads"][kind] = measure_reads(server.client_port, items=ITEMS, rounds=options.rounds)
         with cluster(kind, 1) as (server, _):
             results["recipes"][kind] = recipes.measure(server.client_url, server.pid)
+        with cluster(kind, 1) as (server, _):
+            results["large_reads"][kind] = trio.run(large_reads.measure, server.client_port, server.pid)
         results["servers"][kind] = {
             call: {name: _medians(runs) for name, runs in clients.items()} for call, clients in samples.items()
         }
@@ -165,7 +169,8 @@ def page(results: dict[str, Any]) -> str:
     threads = "etcd3 and etcd3gw call from threads"
     go = f"{GO} is included to show the server's limit"
     calls_page = f"{table(columns, rows)}\n\n{meanings}. {threads}. {go}."
-    return "\n\n".join([calls_page, _reads_page(results["reads"]), recipes.page(results.get("recipes", {}))])
+    costs = [recipes.page(results.get("recipes", {})), large_reads.page(results.get("large_reads", {}))]
+    return "\n\n".join([calls_page, _reads_page(results["reads"]), *costs])
 
 
 def _reads_page(servers: dict[str, dict[str, dict[str, float]]]) -> str:

@@ -61,7 +61,7 @@ def measure(url: str, pid: int, *, sizes: tuple[int, ...] = SIZES, items: int = 
 
 
 async def _busy(url: str, pid: int, workers: int, items: int, name: str, client: Client) -> Figures:
-    await _fill(client, name, items)
+    await fill(client, name, items)
     return await _consume(url, pid, name, workers=workers, items=items)
 
 
@@ -72,11 +72,11 @@ async def _idle(url: str, pid: int, workers: int, items: int, name: str, client:
 
 async def _backlog(url: str, pid: int, size: int, items: int, name: str, client: Client) -> Figures:
     """Take `items` with one worker, from a backlog whose average length is `size`."""
-    await _fill(client, name, size + items // 2)
+    await fill(client, name, size + items // 2)
     return await _consume(url, pid, name, workers=1, items=items)
 
 
-async def _fill(client: Client, name: str, items: int) -> None:
+async def fill(client: Client, name: str, items: int) -> None:
     numbers = iter(range(items))
 
     async def produce() -> None:

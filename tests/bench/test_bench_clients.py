@@ -6,9 +6,10 @@ import os
 
 import pytest
 
-from bench import client_versions, clients, recipes
+from bench import client_versions, clients, large_reads, recipes
 from bench.callers import CLIENTS
 from bench.measure import BenchError
+from tests.harness.servers import lone_member, running
 from trioetcd.testing.server import MemoryServer
 
 
@@ -56,3 +57,13 @@ def test_the_report_pairs_the_turns_of_two_client_versions() -> None:
     old, new = ([{"cpu_us": cpu} for cpu in turns] for turns in ((10.0, 20.0, 40.0), (5.0, 30.0, 32.0)))
     page = " ".join(clients.page({"versions": {"scan": {"0.5.0": old, client_versions.CURRENT: new}}}).split())
     assert "| scan | trioetcd | 30.0 | 0.80 (0.50 to 1.50) |" in page
+
+
+@pytest.mark.slow
+async def test_the_client_benchmark_reports_what_large_reads_cost_the_server(tmp_path) -> None:
+    with running(server := lone_member("trioetcd", tmp_path)):
+        results = await large_reads.measure(server.client_port, server.pid, 200, (10, 50), 10)
+    assert len(results) == 4
+    assert all(seconds > 0 for seconds in results.values())
+    page = clients.page({"servers": {}, "reads": {}, "large_reads": {"etcd": results}})
+    assert "| etcd | scan of 200 keys |" in " ".join(page.split())

@@ -100,9 +100,6 @@ async def run_operation(name, client, world):
         await world.relay.settle()
         await trio.sleep(0.1)  # a member that has thawed applies what it was sent
         grown = await footprint(world.other) - before
-        if name in ("Queue.get", "Queue.get_nowait") and not results and grown:  # `work` is the remedy
-            world.warnings.expect_logged("may have lost an item")
-            results.append(b"1")
         await case.check(results)
     return max(grown, 0)
 

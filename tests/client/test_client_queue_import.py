@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
 import pytest
 
 from trioetcd.api import messages as m
@@ -49,9 +52,11 @@ async def test_an_item_that_is_set_aside_follows_the_imported_ones(autojump_cloc
         assert [await failed.get() for _ in range(await failed.qsize())] == [*range(6)]
 
 
-async def test_an_item_can_be_set_aside_in_a_queue_that_the_worker_may_not_read(autojump_clock: object) -> None:
+@asynccontextmanager
+async def worker_that_may_not_read(seed: int) -> AsyncIterator[tuple[Client, Client]]:
+    """Yield the clients of root, and of a worker who may only write to the queue `failed`."""
     grants = {b"jobs/": m.PermissionType.READWRITE, b"__jobs/": m.PermissionType.READWRITE}
-    async with VirtualEtcd(1).running() as etcd, etcd.connect(credentials=("root", "pw")) as root:
+    async with VirtualEtcd(1, seed=seed).running() as etcd, etcd.connect(credentials=("root", "pw")) as root:
         for name in ("root", "worker"):
             await root.call(m.AuthUserAddRequest(name=name, password="pw"))
             await root.call(m.AuthRoleAddRequest(name=name))
@@ -61,5 +66,19 @@ async def test_an_item_can_be_set_aside_in_a_queue_that_the_worker_may_not_read(
             await root.call(m.AuthRoleGrantPermissionRequest(name="worker", perm=permission))
         await root.call(m.AuthEnableRequest())
         async with etcd.connect(credentials=("worker", "pw")) as worker:
-            await set_aside(worker, range(2))
-        assert await root.queue("failed").qsize() == 2
+            yield root, worker
+
+
+async def test_an_item_that_is_set_aside_blindly_follows_the_imported_ones(autojump_clock: object) -> None:
+    async with worker_that_may_not_read(1) as (root, worker):
+        await set_aside(worker, range(3))
+        exported = (await root.get("failed/", prefix=True)).kvs
+    async with worker_that_may_not_read(2) as (root, worker):
+        await set_aside(worker, range(3, 4))  # at the revision of the first exported item
+        taken = (await root.delete("failed/", prefix=True, prev_kv=True)).prev_kvs
+    assert not {pair.key for pair in taken} & {pair.key for pair in exported}
+    async with worker_that_may_not_read(3) as (root, worker):
+        await root.txn(success=[put_op(pair.key, pair.value) for pair in exported])
+        await set_aside(worker, range(3, 6))
+        failed = root.queue("failed", value_type=int)
+        assert [await failed.get() for _ in range(await failed.qsize())] == [*range(6)]

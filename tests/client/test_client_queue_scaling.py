@@ -13,7 +13,7 @@ import trio
 
 from tests.client.flavors import for_each_client
 from trioetcd.api import messages as m
-from trioetcd.client import Client
+from trioetcd.client import Client, put_op
 from trioetcd.client.transport.channel import Channel
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
@@ -37,6 +37,7 @@ def traffic(monkeypatch):
         counts["requests"] += 1
         counts["transactions"] += isinstance(request, m.TxnRequest)
         if isinstance(request, m.RangeRequest):
+            counts["counted"] += response.count
             counts["keys"] += response.count if request.sort_order else len(response.kvs)
         return response
 
@@ -94,6 +95,19 @@ async def test_one_consumer_reads_only_the_head_of_a_backlog_and_keeps_its_order
         assert traffic["keys"] <= 60 * 5
 
 
+@pytest.mark.slow
+async def test_a_consumer_does_not_make_the_server_count_a_long_backlog(autojump_clock, traffic):
+    """The IDs have a gap, as if other keys had been written in between."""
+    revisions = [*range(1, 51), *range(9000, 28950)]
+    async with MemoryCluster(1) as cluster:
+        client = cluster.client
+        for start in range(0, len(revisions), 100):
+            await client.txn(success=[put_op(b"jobs/%016d001" % one, one) for one in revisions[start : start + 100]])
+        traffic.clear()
+        assert [int(await client.queue("jobs").get()) for _ in range(200)] == revisions[:200]
+        assert traffic["counted"] <= 200 * 4000
+
+
 @pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_an_item_that_always_fails_is_counted_and_set_aside(flavor, etcd):
@@ -115,6 +129,7 @@ async def test_an_item_that_always_fails_is_counted_and_set_aside(flavor, etcd):
         async with queue.claim() as claim:
             assert (claim.value, claim.attempt) == (b"fine", 1)
         assert await client.queue("app/failed").get() == b"poison"
+    async with flavor.connect(etcd.endpoints) as client:  # closing the first has deleted the receipt of its `get`
         assert (await client.get("", prefix=True)).count == 0
 
 
@@ -136,6 +151,7 @@ async def test_the_attempt_counter_does_not_outlive_its_item(autojump_clock, rem
             await client.delete("jobs/", prefix=True)
             with trio.move_on_after(1):
                 await queue.get()
+        await trio.sleep(1)  # for the receipt of a `get`
         assert (await client.get("", prefix=True)).count == 0
 
 

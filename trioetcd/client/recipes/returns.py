@@ -46,6 +46,9 @@ class Returns:
         async def run() -> None:
             try:
                 outcomes.append(response := await transaction())
+            except trio.Cancelled:
+                LOGGER.warning("`get` may have lost an item of the queue %r: the client was closed", queue)
+                raise
             except Exception as error:  # noqa: BLE001 # raised in the caller
                 outcomes.append(error)
                 if meaning_of(error) is Meaning.UNKNOWN:  # a cancelled caller never sees it
