@@ -3,8 +3,8 @@
 `MemoryStatus.is_full` decides when. The estimate falls with each compaction although the process rarely shrinks, so the
 next one is due only after new history has filled the freed memory.
 
-The leader compacts down to 75% of its limit. If that would take more than the older half of the history, it frees only
-that half, and repeats this while the member is still full.
+The leader compacts down to 75% of its limit, and of its memory quota. If that would take more than the older half of
+the history, it frees only that half, and repeats this while the member is still full.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from trioetcd.node.compaction.write_pace import WritePace
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.space.memory_monitor import MemoryMonitor
+from trioetcd.node.space.memory_quota import MemoryQuota
 from trioetcd.scheduling import routine
 from trioetcd.scheduling.slicing.runner import run_slices
 from trioetcd.storage.machine import StateMachine
@@ -33,10 +34,18 @@ class MemoryCompactor:
     """Compacts by the leader's own index and memory limit."""
 
     def __init__(
-        self, *, machine: StateMachine, memory: MemoryMonitor, leadership: Leadership, proposals: Proposals, log: Logger
+        self,
+        *,
+        machine: StateMachine,
+        memory: MemoryMonitor,
+        quota: MemoryQuota,
+        leadership: Leadership,
+        proposals: Proposals,
+        log: Logger,
     ) -> None:
         self._machine = machine
         self._memory = memory
+        self._quota = quota
         self._leadership = leadership
         self._proposals = proposals
         self._log = log
@@ -68,12 +77,15 @@ class MemoryCompactor:
         history = await run_slices(slices, has_priority=True)
         if not await self._is_due() or self._machine.store is not store or store.compact_revision != compacted:
             return True
-        # No compaction can free the keys that the newest revision has deleted.
+        # The measurement omits the history that has been written since it began.
         status = self._memory.status()._replace(history_bytes=history.size_bytes)
         if not status.is_full:
             return store.revision > history.last
         assert status.limit_bytes is not None
-        excess_bytes = status.required_bytes - int(TARGET_SHARE * status.limit_bytes)
+        excess_bytes = max(
+            status.required_bytes - int(TARGET_SHARE * status.limit_bytes),
+            self._quota.retained_bytes() - int(TARGET_SHARE * self._quota.quota_bytes),
+        )
         revision, freed_bytes = history.find_revision(min(excess_bytes, history.size_bytes // 2))
         if not await expire_history(self._proposals, revision, self._log):
             return False

@@ -19,8 +19,7 @@ from trioetcd.log import Logger
 from trioetcd.node.compaction.auto_compaction import expire_history, may_compact
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.leadership import Leadership
-from trioetcd.node.space.quota import Quota
-from trioetcd.node.space.quota_monitor import DISARM_PERCENT
+from trioetcd.node.space.quota import DISARM_PERCENT, Quota
 from trioetcd.scheduling import routine
 from trioetcd.scheduling.slicing.runner import run_slices
 from trioetcd.storage.machine import StateMachine

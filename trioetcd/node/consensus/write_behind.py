@@ -59,6 +59,10 @@ class WriteBehind(Flusher):
         self._may_be_due = Signal()
         self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
+        self._held_bytes_max = HELD_BYTES_MAX
+
+    def follow_budget(self, budget_bytes: int) -> None:
+        self._held_bytes_max = min(HELD_BYTES_MAX, max(budget_bytes, BUFFER_BYTES_MAX))
 
     def begin(self) -> None:
         """Start writing without delay, as after a large deletion."""
@@ -89,7 +93,7 @@ class WriteBehind(Flusher):
         machine = self._machine
         if not machine.is_behind:
             return machine.engine.weight < BUFFER_BYTES_MAX
-        return machine.held_bytes < HELD_BYTES_MAX and len(machine.store.pending_deletions) < PENDING_MAX
+        return machine.held_bytes < self._held_bytes_max and len(machine.store.pending_deletions) < PENDING_MAX
 
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
         self._waiting += 1

@@ -20,9 +20,14 @@ class LargeHeads(dict[int, bytes]):
 
     def __init__(self) -> None:
         super().__init__()
+        self.size_bytes = 0  # an estimate of their memory
         self.record_bytes_min = _SHARE * (HEAD_BYTES + _OVERHEAD_BYTES)  # about 10 KiB; no need to offer smaller ones
 
     def offer(self, rev: int, record: bytes) -> None:
         head = without_value(record)
         if _SHARE * (len(head) + _OVERHEAD_BYTES) <= len(record):
             self[rev] = head
+            self.size_bytes += len(head) + _OVERHEAD_BYTES
+
+    def remove(self, rev: int) -> None:
+        self.size_bytes -= len(self.pop(rev)) + _OVERHEAD_BYTES

@@ -23,6 +23,11 @@ const ALARMS = {
   CORRUPT: "Writes are rejected. Either the members' data is inconsistent (compare their hashes), or promoting a standby has fenced this cluster.",
 };
 
+function memoryNotice(cluster) {
+  const names = cluster.members.filter((member) => member.overview?.is_memory_full).map((member) => member.name);
+  return names.length ? `Data fills the memory of ${names.join(", ")}, so writes are rejected. Compact, after deleting keys if necessary, or raise the memory limit.` : null;
+}
+
 const LEARNER = "This member is a learner, which serves no keys, leases or logins. Use the dashboard of a voting member.";
 
 const CERTIFICATE_HINT = " A client certificate logs you in if it names an existing user and the member runs with --ui-cert-auth.";
@@ -107,7 +112,7 @@ function onOverview(cluster, error) {
   notice("learner", ownMember(cluster)?.is_learner ? "warn" : null, LEARNER, elsewhere);
   for (const name of Object.keys(ALARMS)) {
     const raised = cluster.alarms.some((one) => one.alarm === name);
-    notice(name, raised ? "bad" : null, ALARMS[name]);
+    notice(name, raised ? "bad" : null, (name === "NOSPACE" && memoryNotice(cluster)) || ALARMS[name]);
   }
   notice("quorum", ...quorumNotice(cluster));
   notice("standby", ...standbyNotice(cluster));

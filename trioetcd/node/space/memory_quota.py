@@ -1,0 +1,146 @@
+"""The memory quota: how much data fits into this member's memory limit. `quota.py` enforces it with NOSPACE.
+
+    | fixed costs | budget | charged: keys, history, leases | margin |      <- the memory limit
+
+A small revision takes several times as much memory as disk space, so the storage quota does not protect a member.
+Deletions need no memory (`storage/mvcc/index.py`), so only the writes that NOSPACE refuses can fill it.
+
+The quota charges an estimate, because the process rarely shrinks after a compaction, and may be shared with another
+program. Measurements only lower the quota, if new data grows the process to near its limit, as with a fragmented heap.
+Swap does not count: compactions and hashes visit the whole index, on the event loop.
+
+Other components use `add_charge` for data that they keep, `follow_budget` to size caches, and `free_bytes` to check
+before they build something large. None of this may influence apply, because members differ in all of it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from trioetcd.node.environment import ProcessMemory
+from trioetcd.storage.machine import StateMachine
+
+BASE_BYTES: Final = 104 << 20
+"""The interpreter and LevelDB's buffers. With the memory budget, these are a member's fixed costs."""
+BUDGET_BYTES_MIN: Final = 8 << 20
+"""The cache and the Raft log give up the rest of their budget as the quota fills."""
+SPARE_BYTES: Final = 16 << 20
+"""Stays free for LevelDB's second write buffer, which a deletion fills."""
+STEP_BYTES: Final = 1 << 20
+"""The process is measured whenever the data has grown or shrunk by this much."""
+_LIMIT_PER_MARGIN: Final = 16  # the margin covers errors of the estimate, and the writes that precede the alarm
+_DATA_PER_MARGIN: Final = 8
+
+
+class MemoryQuota:
+    """Has no limit until the first `update`.
+
+    Attributes:
+        limit_bytes: the memory limit, or None if it is unknown.
+        quota_bytes: how much may be charged, which is infinite without a limit.
+        budget_bytes: the part of `--memory-budget-bytes` that the data leaves.
+    """
+
+    def __init__(self, *, machine: StateMachine, budget_bytes: int, read_used: Callable[[], int | None]) -> None:
+        self.limit_bytes: int | None = None
+        self.quota_bytes = self._planned_bytes = self._reachable_bytes = math.inf
+        self.budget_bytes = self._budget_bytes_max = budget_bytes
+        self._machine = machine
+        self._read_used = read_used
+        self._charges: list[Callable[[], int]] = []
+        self._followers: list[Callable[[int], None]] = []
+        self._step_charged_bytes = self._step_used_bytes = 0  # at the last step
+
+    def add_charge(self, estimate: Callable[[], int]) -> None:
+        """Count more data toward the quota. `estimate` runs after every applied batch, so it must be cheap."""
+        self._charges.append(estimate)
+
+    def follow_budget(self, resize: Callable[[int], None]) -> None:
+        """Call `resize` with `budget_bytes` whenever that or `limit_bytes` has changed."""
+        self._followers.append(resize)
+
+    def free_bytes(self) -> float:
+        """Measure how much the process may still grow. The result may be negative, and is infinite if unknown."""
+        if self.limit_bytes is None or (used_bytes := self._read_used()) is None:
+            return math.inf
+        return self.limit_bytes - SPARE_BYTES - used_bytes
+
+    def retained_bytes(self) -> int:
+        """Estimate the memory that the data takes now."""
+        machine = self._machine
+        store = machine.store
+        index = store.index.footprint
+        size_bytes = index.live_bytes + index.history_bytes + store.heads.size_bytes + machine.leases.memory_bytes
+        for estimate in self._charges:
+            size_bytes += estimate()
+        return size_bytes
+
+    def charged_bytes(self) -> int:
+        """Add the compacted history that is still on disk, because the next start loads it too.
+
+        A start has empty write buffers, which leaves it `SPARE_BYTES` for that.
+        """
+        compaction = self._machine.store.compaction
+        excess_bytes = compaction.obsolete_index_bytes - SPARE_BYTES
+        if excess_bytes > 0 or compaction.is_recovering:  # until it has recovered, the index has that history
+            return max(0, self.retained_bytes() + excess_bytes)
+        return self.retained_bytes()
+
+    @property
+    def percent(self) -> int:
+        return int(100 * self.charged_bytes() / self.quota_bytes)
+
+    @property
+    def is_lowered(self) -> bool:
+        """Whether a measurement has lowered the quota."""
+        return self.quota_bytes < self._planned_bytes
+
+    def is_used_up(self) -> bool:
+        """Call this after each applied batch."""
+        charged_bytes = self.charged_bytes()
+        if abs(charged_bytes - self._step_charged_bytes) >= STEP_BYTES and self.limit_bytes is not None:
+            self.update(ProcessMemory(self.limit_bytes, self._read_used()))
+        return charged_bytes >= self.quota_bytes
+
+    def update(self, memory: ProcessMemory) -> None:
+        """Fit the quota and the budget to a measurement."""
+        (limit_bytes, used_bytes), charged_bytes = memory, self.charged_bytes()
+        is_growing = self._take_step(charged_bytes, used_bytes)
+        if limit_bytes is None:
+            self._planned_bytes = self._reachable_bytes = math.inf
+        else:
+            margin_bytes = limit_bytes // _LIMIT_PER_MARGIN
+            # A limit below 256 MiB is not supported, but a small store works in it.
+            self._planned_bytes = max(limit_bytes // 2, limit_bytes - margin_bytes - BASE_BYTES - BUDGET_BYTES_MIN)
+            if used_bytes is not None:
+                # A small store needs a small margin, and refusing its writes would not save a large host program.
+                margin_bytes = min(margin_bytes, charged_bytes // _DATA_PER_MARGIN)
+                reachable = max(charged_bytes + limit_bytes - used_bytes - SPARE_BYTES - margin_bytes, SPARE_BYTES)
+                self._reachable_bytes = reachable if is_growing else max(reachable, self._reachable_bytes)
+        self.quota_bytes = min(self._planned_bytes, self._reachable_bytes)
+        budget_bytes = int(min(max(self.quota_bytes - charged_bytes, BUDGET_BYTES_MIN), self._budget_bytes_max))
+        if (limit_bytes, budget_bytes) != (self.limit_bytes, self.budget_bytes):
+            self.limit_bytes, self.budget_bytes = limit_bytes, budget_bytes
+            for resize in self._followers:
+                resize(budget_bytes)
+
+    def _take_step(self, charged_bytes: int, used_bytes: int | None) -> bool:
+        """Return whether new data has grown the process. Otherwise it may have much free memory inside."""
+        grown_bytes, used_before = charged_bytes - self._step_charged_bytes, self._step_used_bytes
+        if abs(grown_bytes) < STEP_BYTES:
+            return False
+        self._step_charged_bytes, self._step_used_bytes = charged_bytes, used_bytes or 0
+        return grown_bytes > 0 and used_before > 0 and self._step_used_bytes - used_before > grown_bytes // 2
+
+    def advise(self) -> str:
+        """Describe the usage, with the remedies that work during the alarm."""
+        where = " on this standby's source" if self._machine.standby.active else ""
+        restart = ", or restart this member, whose process uses more than its data needs" if self.is_lowered else ""
+        return (
+            f"keys, history and leases take {self.percent}% of this member's memory quota of {self.quota_bytes} bytes, "
+            f"and writes are refused at 100%: run `trioetcd compaction REVISION`{where}, which frees up to "
+            f"{self._machine.store.index.footprint.history_bytes} bytes, or first delete keys or revoke leases, or "
+            f"raise the memory limit{restart}"
+        )
