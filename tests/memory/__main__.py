@@ -4,15 +4,17 @@
 from __future__ import annotations
 
 import argparse
+import secrets
 import sys
 
 from tests.harness.releases import RELEASES
 from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
 from tests.memory.deletion import check_deletion
 from tests.memory.estimate import check_estimate
+from tests.memory.full import INPUTS, check_capacity, check_full
 from tests.memory.limit import check_limit
+from tests.memory.mix import check_mix
 from tests.memory.transfer import check_transfer
-from tests.memory.warning import check_warning
 from tests.memory.workloads import WORKLOADS
 
 
@@ -21,14 +23,17 @@ def main() -> int:
     parser.add_argument(
         "check",
         nargs="?",
-        choices=("estimate", "limit", "transfer", "deletion", "warning"),
-        help="default: all but `deletion` and `warning`, which take minutes",
+        choices=("estimate", "limit", "transfer", "deletion", "capacity", "full", "mix"),
+        help="default: all but `capacity`, `full` and `mix`, which take minutes",
     )
     parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="the writes of `limit`")
     parser.add_argument(
-        "--limit-mib", type=int, default=256, help="for `limit` and `transfer`; the latter accepts 0 for none"
+        "--limit-mib", type=int, default=256, help="each limited member's memory; `transfer` accepts 0 for no limit"
     )
     parser.add_argument("--release", choices=RELEASES, help="run an earlier release in `limit` and `transfer`")
+    parser.add_argument("--inputs", nargs="+", choices=INPUTS, default=[*INPUTS], help="for `full` (default: all)")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="for `mix` (default: random)")
+    parser.add_argument("--seconds", type=float, default=600, help="the duration of `mix` (default: 600)")
     arguments = parser.parse_args()
     try:
         if arguments.check in (None, "estimate"):
@@ -37,10 +42,14 @@ def main() -> int:
             check_limit(WORKLOADS[arguments.workload], arguments.limit_mib << 20, arguments.release)
         if arguments.check in (None, "transfer"):
             check_transfer(arguments.limit_mib << 20, arguments.release)
-        if arguments.check == "deletion":
+        if arguments.check in (None, "deletion"):
             check_deletion()
-        if arguments.check == "warning":
-            check_warning()
+        if arguments.check == "capacity":
+            check_capacity(arguments.limit_mib << 20)
+        if arguments.check == "full":
+            check_full(arguments.limit_mib << 20, arguments.inputs)
+        if arguments.check == "mix":
+            check_mix(arguments.limit_mib << 20, arguments.seed, arguments.seconds)
     except Unavailable as error:
         print(f"SKIPPED: {error}", file=sys.stderr)
         return SKIPPED_EXIT_CODE

@@ -1,79 +1,79 @@
-"""A store with too many keys for one deletion: the warning, and the manual's procedures to avoid and undo the harm."""
+"""SIGKILL at every part of a large deletion leaves all of it or none, also beside a member of an earlier release."""
 # ruff: noqa: T201
 
 from __future__ import annotations
 
-import shutil
 import signal
-import subprocess
-from base64 import b64encode
+import sys
 from contextlib import suppress
-from itertools import islice
+from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from tests.harness.calls import call, wait_for
-from tests.harness.servers import Server, running
-from tests.manual.page import Page
-from tests.memory.members import limited_members, used_mib
-from tests.memory.workloads import OPERATIONS
+from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.servers import Server, cluster_of, running, trioetcd_command
+from tests.memory.filling import check_hashes, puts, under, wait_readable, write
 
-_LIMIT_BYTES = 256 << 20
-_KEYS = 720_000
-_SECONDS_MAX = 600
-_JOBS = {"key": b64encode(b"jobs/").decode(), "range_end": b64encode(b"jobs0").decode()}
-_NEIGHBORS = (b"jobs", b"jobs0")
+_ATOMIC_RELEASE = "1.6.0"  # the last that writes a deletion in one batch
+_KEYS, _KEY_BYTES = 4000, 1000  # four parts
+_KILLED_AT_WRITE = """
+import os, runpy, signal
+from trioetcd.storage.machine import StateMachine
+write_with, writes = StateMachine._write_with, []
+def write_and_die(*arguments):
+    yield from write_with(*arguments)
+    writes.append(None)
+    if len(writes) == {number}:
+        os.kill(os.getpid(), signal.SIGKILL)
+StateMachine._write_with = write_and_die
+runpy.run_module("trioetcd", run_name="__main__")
+"""
 
 
 def check_deletion() -> None:
-    with limited_members(1, _LIMIT_BYTES, None) as ((member,), group):
-        page = Page("SPACE.md", member.directory)
-        page.environment["ETCDCTL_ENDPOINTS"] = member.client_url
-        with running(member):
-            _fill(member)
-        assert "live keys may outgrow" in member.log_path.read_text(), "no warning came while the store grew"
-        copy = shutil.copytree(member.data_dir, member.directory / "copy")
-        with running(member):
-            _run(page, *page.blocks("Deleting many keys"))
-            _check_deleted(member, "Deleted them in parts")
-        shutil.rmtree(member.data_dir)
-        copy.rename(member.data_dir)
-        _delete_at_once(member)
-        _recover(member, page, group / "memory.limit_in_bytes")
+    with TemporaryDirectory() as folder:
+        earlier = earlier_command(extract_earlier_version(Path(folder, "release"), _ATOMIC_RELEASE))
+        members = cluster_of("trioetcd", Path(folder), count=3)
+        members[0].use_program(earlier)
+        with running(*members):
+            for number in count(1):
+                if _kill_at_write(members, number, earlier):
+                    break
+            assert number > 2, "the deletion was not written in parts"
 
 
-def _fill(member: Server) -> None:
-    keys = iter([*_NEIGHBORS, *(b"jobs/%027d" % number for number in range(_KEYS))])
-    while puts := [{"request_put": {"key": b64encode(key).decode()}} for key in islice(keys, OPERATIONS)]:
-        call(member, "/v3/kv/txn", {"success": puts}, seconds_max=60)
-    print(f"Wrote {_KEYS:,} keys, with {used_mib(member)} MiB", flush=True)
+def _kill_at_write(members: list[Server], number: int, earlier: list[str]) -> bool:
+    """Return whether that write was the deletion's last."""
+    old, _, victim = members
+    _restart_as(victim, [sys.executable, "-c", _KILLED_AT_WRITE.format(number=number)])
+    assert write(old, puts(b"jobs/", range(_KEYS), key_bytes=_KEY_BYTES)) == _KEYS
+    with suppress(OSError):  # the victim may be the leader
+        call(old, "/v3/kv/deleterange", under(b"jobs/"), seconds_max=30)
+    assert wait_for(victim.exit_code, "the kill", seconds_max=60) == -signal.SIGKILL
+    victim.use_program(earlier)
+    victim.spawn()
+    is_last = wait_for(lambda: _serves(victim), f"{_ATOMIC_RELEASE} to serve or exit", seconds_max=60, every=0.1)
+    assert is_last or victim.exit_code() == 1
+    for program in (trioetcd_command(), earlier):
+        _restart_as(victim, program)
+        check_hashes(members)
+        assert "count" not in call(victim, "/v3/kv/range", under(b"jobs/") | {"count_only": True})
+    outcome = "started" if is_last else "exited, and started after this release had run once"
+    print(f"Killed after write {number}: {_ATOMIC_RELEASE} {outcome}; the hashes are equal", flush=True)
+    return is_last
 
 
-def _delete_at_once(member: Server) -> None:
-    with running(member):
-        with suppress(ConnectionError):  # it may be killed before it responds
-            call(member, "/v3/kv/deleterange", _JOBS, seconds_max=_SECONDS_MAX)
-        assert wait_for(member.exit_code, "the kernel to kill the member", seconds_max=120) == -signal.SIGKILL
-    assert member.run_until_exit() == -signal.SIGKILL
-    print("One deletion got the member killed, and again at its next start", flush=True)
+def _serves(member: Server) -> bool | None:
+    if member.exit_code() is not None:
+        return False
+    with suppress(OSError):  # it is starting
+        return bool(call(member, "/v3/maintenance/status", {}))
+    return None
 
 
-def _recover(member: Server, page: Page, limit_file: Path) -> None:
-    limit_file.write_text(str(3 * _LIMIT_BYTES))
-    with running(member):
-        _run(page, *page.blocks("A member is killed at each start"))
-    limit_file.write_text(str(_LIMIT_BYTES))
-    with running(member):
-        _check_deleted(member, "Recovered, and restarted under the original limit")
-
-
-def _run(page: Page, commands: str) -> None:
-    """These take longer than `Page.run` allows."""
-    words = ["bash", "-ec", commands]
-    subprocess.run(words, env=page.environment, stdout=subprocess.DEVNULL, timeout=_SECONDS_MAX, check=True)
-
-
-def _check_deleted(member: Server, outcome: str) -> None:
-    left = call(member, "/v3/kv/range", {"key": "AA==", "range_end": "AA==", "limit": 9}, seconds_max=60)["kvs"]
-    assert [one["key"] for one in left] == [b64encode(key).decode() for key in _NEIGHBORS]
-    call(member, "/v3/kv/put", {"key": "YQ=="}, seconds_max=60)
-    print(f"{outcome}, with {used_mib(member)} MiB", flush=True)
+def _restart_as(member: Server, program: list[str]) -> None:
+    member.stop()
+    member.use_program(program)
+    member.spawn()
+    wait_readable([member])

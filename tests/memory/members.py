@@ -14,6 +14,7 @@ from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of
 from tests.harness.tiers import Unavailable
 
+_OOM = "memory.oom_control"
 _ON_DISK = "/var/tmp"  # files on a tmpfs would count as the member's memory
 
 
@@ -22,10 +23,7 @@ def limited_members(
     count: int, limit_bytes: int, release: str | None, *flags: str
 ) -> Iterator[tuple[list[Server], Path]]:
     """Yield members that have not started, and the cgroup of the first. A limit of 0 is no limit."""
-    if sys.platform != "linux" or not (parents := [*own_cgroups({"memory"}).values()]):
-        raise Unavailable("the check needs cgroup v1, with a writable hierarchy for memory")
-    limits = {"memory.limit_in_bytes": str(limit_bytes or -1), "memory.swappiness": "0"}
-    with TemporaryDirectory(dir=_ON_DISK) as folder, child_cgroup(parents[0], limits) as group:
+    with TemporaryDirectory(dir=_ON_DISK) as folder, child_cgroup(_own_group(), _limits(limit_bytes)) as group:
         members = cluster_of("trioetcd", Path(folder), count=count, extra=flags)
         members[0].wrapper = joining_command([group])
         if release is not None:
@@ -35,7 +33,38 @@ def limited_members(
         try:
             yield members, group
         finally:
-            print((group / "memory.oom_control").read_text())  # noqa: T201
+            print((group / _OOM).read_text())  # noqa: T201
+
+
+@contextmanager
+def equal_members(count: int, limit_bytes: int) -> Iterator[list[Server]]:
+    """Yield members that have not started, each with the limit to itself. Fail if the kernel has killed any."""
+    with TemporaryDirectory(dir=_ON_DISK) as folder, child_cgroup(_own_group(), {}) as parent:
+        members = cluster_of("trioetcd", Path(folder), count=count)
+        for member in members:
+            (group := parent / member.name).mkdir()
+            for name, value in _limits(limit_bytes).items():
+                (group / name).write_text(value)
+            member.wrapper = joining_command([group])
+        try:
+            yield members
+        finally:
+            killed = [one.name for one in members if "oom_kill 0" not in (parent / one.name / _OOM).read_text()]
+            assert not killed, f"the kernel has killed {killed}"
+
+
+def _own_group() -> Path:
+    if sys.platform != "linux" or not (parents := [*own_cgroups({"memory"}).values()]):
+        raise Unavailable("the check needs cgroup v1, with a writable hierarchy for memory")
+    return parents[0]
+
+
+def _limits(limit_bytes: int) -> dict[str, str]:
+    return {"memory.limit_in_bytes": str(limit_bytes or -1), "memory.swappiness": "0"}
+
+
+def describe_usage(members: list[Server]) -> str:
+    return f"{', '.join(str(used_mib(member)) for member in members)} MiB in use"
 
 
 def used_mib(member: Server) -> int:
