@@ -21,12 +21,15 @@ from typing import Final, NamedTuple
 import msgspec
 import trio
 
-from trioetcd.node.components import Components
+from trioetcd.node.consensus.applier import Applier
+from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.environment import Environment
+from trioetcd.node.leases.lessor import Lessor
 from trioetcd.node.leases.reuse import not_ending
 from trioetcd.storage.disk.filesystem import replace_file
 from trioetcd.storage.internal_ops import LeaseExpired
 from trioetcd.storage.leases import Lease
+from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import RaftRequest
 
 _CRC_BYTES: Final = 4
@@ -49,8 +52,20 @@ class _Saved(NamedTuple):
 class StoppedTime:
     """Does nothing unless `Environment.counts_stopped_time` is set."""
 
-    def __init__(self, components: Components, environment: Environment, path: Path) -> None:
-        self._components = components
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        lessor: Lessor,
+        applier: Applier,
+        driver: RaftDriver,
+        environment: Environment,
+        path: Path,
+    ) -> None:
+        self._machine = machine
+        self._lessor = lessor
+        self._applier = applier
+        self._driver = driver
         self._environment = environment
         self._path = path
         self._timers: dict[Lease, _Timer] = {}  # by identity, because IDs can be reused
@@ -61,7 +76,7 @@ class StoppedTime:
         """Call this before any entry is applied, so that the IDs still name the same leases."""
         if not self._applies():
             return
-        machine = self._components.machine
+        machine = self._machine
         try:
             saved = await self._environment.probe(self._read)
         except (OSError, msgspec.DecodeError) as error:
@@ -73,7 +88,7 @@ class StoppedTime:
 
     async def resume(self) -> None:
         """Revoke the overdue leases, and restore the others' timers. Call this before clients can read their keys."""
-        lessor, applier, driver = self._components.lessor, self._components.applier, self._components.driver
+        lessor, applier, driver = self._lessor, self._applier, self._driver
         while self._timers and self._applies() and lessor.term is None:
             await applier.wait_applied(applier.applied_index + 1)
         if not self._timers or not self._applies() or lessor.term != (term := self._next_term):
@@ -93,7 +108,7 @@ class StoppedTime:
 
     async def save(self) -> None:
         """Call this once no further renewal can be served, and the applied entries are in the database."""
-        lessor = self._components.lessor
+        lessor = self._lessor
         if not self._applies() or (term := lessor.term) is None or not lessor.lease_count():
             return
         now = max(self._environment.wall_seconds(), trio.current_time() + self._wall_offset)
@@ -101,14 +116,14 @@ class StoppedTime:
         for lease in lessor.leases():
             left, before = lessor.remaining_seconds(lease), self._timers.get(lease)
             timers.append(_Timer(lease.id, left, max(now + left, before.deadline if before else 0)))
-        saved = _Saved(term, self._components.machine.applied.index, timers)
+        saved = _Saved(term, self._machine.applied.index, timers)
         try:
             await self._environment.run_blocking(lambda: self._write(saved))
         except OSError as error:
             self._environment.log.warning("failed to save the leases' deadlines, so they expire late", error=str(error))
 
     def _applies(self) -> bool:
-        machine = self._components.machine
+        machine = self._machine
         is_alone = len(machine.members.members()) == 1
         return self._environment.counts_stopped_time and is_alone and not machine.standby.active
 
