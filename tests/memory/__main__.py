@@ -14,6 +14,7 @@ from tests.memory.estimate import check_estimate
 from tests.memory.full import INPUTS, check_capacity, check_full
 from tests.memory.limit import check_limit
 from tests.memory.mix import check_mix
+from tests.memory.refusals import CASES, check_refusals
 from tests.memory.transfer import check_transfer
 from tests.memory.workloads import WORKLOADS
 
@@ -23,8 +24,8 @@ def main() -> int:
     parser.add_argument(
         "check",
         nargs="?",
-        choices=("estimate", "limit", "transfer", "deletion", "capacity", "full", "mix"),
-        help="default: all but `capacity`, `full` and `mix`, which take minutes",
+        choices=("estimate", "limit", "transfer", "deletion", "capacity", "full", "refusals", "mix"),
+        help="default: all but `capacity`, `full`, `refusals` and `mix`, which take minutes",
     )
     parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="the writes of `limit`")
     parser.add_argument(
@@ -32,6 +33,7 @@ def main() -> int:
     )
     parser.add_argument("--release", choices=RELEASES, help="run an earlier release in `limit` and `transfer`")
     parser.add_argument("--inputs", nargs="+", choices=INPUTS, default=[*INPUTS], help="for `full` (default: all)")
+    parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES], help="for `refusals` (default: all)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="for `mix` (default: random)")
     parser.add_argument("--seconds", type=float, default=600, help="the duration of `mix` (default: 600)")
     arguments = parser.parse_args()
@@ -48,6 +50,8 @@ def main() -> int:
             check_capacity(arguments.limit_mib << 20)
         if arguments.check == "full":
             check_full(arguments.limit_mib << 20, arguments.inputs)
+        if arguments.check == "refusals":
+            check_refusals(arguments.cases)
         if arguments.check == "mix":
             check_mix(arguments.limit_mib << 20, arguments.seed, arguments.seconds)
     except Unavailable as error:

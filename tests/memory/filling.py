@@ -13,6 +13,7 @@ from typing import Any
 from tests.harness.calls import call, status, wait_for
 from tests.harness.servers import Server, ServerError, http_connection
 from tests.manual.page import Page
+from tests.memory.members import describe_usage
 from tests.memory.workloads import OPERATIONS
 
 SECONDS_MAX = 300
@@ -25,6 +26,9 @@ def encoded(data: bytes) -> str:
 def under(prefix: bytes) -> dict[str, Any]:
     """Return the range of a prefix that ends with a slash."""
     return {"key": encoded(prefix), "range_end": encoded(prefix[:-1] + b"0")}
+
+
+JOBS = under(b"jobs/")
 
 
 def attempt(member: Server, path: str, body: dict[str, Any]) -> dict[str, Any] | None:
@@ -110,3 +114,22 @@ def check_hashes(members: Sequence[Server]) -> None:
 
     hashes = {wait_for(lambda one=one: hash_of(one), "a hash", seconds_max=SECONDS_MAX, every=1) for one in members}
     assert len(hashes) == 1, f"the members' hashes differ: {hashes}"
+
+
+def delete_all(members: list[Server], written: int) -> None:
+    response = call(members[0], "/v3/kv/deleterange", JOBS, seconds_max=SECONDS_MAX)
+    assert int(response["deleted"]) == written
+    watched = first_events(members[-1], JOBS | {"start_revision": response["header"]["revision"]})
+    report(f"A watch of their deletion: {watched.get('cancel_reason', 'served')}", members)
+    check_recovery(members, "Deleted them at once")
+
+
+def check_recovery(members: list[Server], step: str) -> None:
+    recover(members)
+    check_hashes(members)
+    report(f"{step}, compacted, and the alarm has ended", members)
+
+
+def report(step: str, members: list[Server]) -> None:
+    assert [member.exit_code() for member in members] == [None] * len(members), f"a member has exited: {step}"
+    print(f"{step}; {describe_usage(members)}", flush=True)  # noqa: T201

@@ -9,31 +9,32 @@ from itertools import count
 from tests.harness.calls import call, status
 from tests.harness.servers import Server, running
 from tests.memory.filling import (
+    JOBS,
     SECONDS_MAX,
     attempt,
     check_hashes,
+    check_recovery,
+    delete_all,
     first_events,
     puts,
-    recover,
+    report,
     restart,
     revision_of,
-    under,
     write,
 )
-from tests.memory.members import describe_usage, equal_members
+from tests.memory.members import equal_members
 
 _KEYS_MIN = {256 << 20: 700_000, 1 << 30: 4_500_000}
-_JOBS = under(b"jobs/")
 
 
 def check_capacity(limit_bytes: int) -> None:
     """One member takes the promised number of keys, restarts, and deletes them all."""
     with equal_members(1, limit_bytes) as members, running(*members):
         written = write(members[0], puts(b"jobs/", count()))
-        _report(f"Refused after {written:,} keys", members)
+        report(f"Refused after {written:,} keys", members)
         assert written >= _KEYS_MIN.get(limit_bytes, 0)
         restart(members)
-        _delete(members, written)
+        delete_all(members, written)
 
 
 def check_full(limit_bytes: int, names: list[str]) -> None:
@@ -46,11 +47,11 @@ def check_full(limit_bytes: int, names: list[str]) -> None:
 def _keys(members: list[Server], key_bytes: int = 32) -> None:
     written = write(members[0], puts(b"jobs/", count(), key_bytes=key_bytes))
     _restart_full(members, f"{written:,} keys")
-    sorted_keys = attempt(members[0], "/v3/kv/range", _JOBS | {"sort_target": "CREATE", "sort_order": "DESCEND"})
-    _report(f"A sort of them was {'served' if sorted_keys else 'refused'}", members)
-    _delete(members, written)
+    sorted_keys = attempt(members[0], "/v3/kv/range", JOBS | {"sort_target": "CREATE", "sort_order": "DESCEND"})
+    report(f"A sort of them was {'served' if sorted_keys else 'refused'}", members)
+    delete_all(members, written)
     again = write(members[0], puts(b"more/", count(), key_bytes=key_bytes))
-    _report(f"Refused again after {again:,} keys", members)
+    report(f"Refused again after {again:,} keys", members)
     assert again > 0.75 * written
 
 
@@ -59,25 +60,25 @@ def _lease(members: list[Server]) -> None:
     written = write(members[0], puts(b"jobs/", count(), lease=7))
     _restart_full(members, f"{written:,} keys of one lease")
     call(members[0], "/v3/lease/revoke", {"ID": 7}, seconds_max=SECONDS_MAX)
-    _recover(members, "Revoked it")
+    check_recovery(members, "Revoked it")
 
 
 def _history(members: list[Server]) -> None:
     written = write(members[0], puts(b"jobs/", (number % 100_000 for number in count())))
     _restart_full(members, f"{written:,} revisions")
-    _recover(members, "Kept the keys")
+    check_recovery(members, "Kept the keys")
 
 
 def _responses(members: list[Server]) -> None:
     assert write(members[0], puts(b"jobs/", range(50_000), value_bytes=4096)) == 50_000
     for member in members:
-        response = attempt(member, "/v3/kv/range", _JOBS | {"sort_target": "VALUE", "sort_order": "ASCEND"})
-        _report(f"A sort of 200 MB by value was {'served' if response else 'refused'}", members)
-    call(members[0], "/v3/kv/deleterange", _JOBS, seconds_max=SECONDS_MAX)
-    watch = _JOBS | {"start_revision": revision_of(members[0])}
+        response = attempt(member, "/v3/kv/range", JOBS | {"sort_target": "VALUE", "sort_order": "ASCEND"})
+        report(f"A sort of 200 MB by value was {'served' if response else 'refused'}", members)
+    call(members[0], "/v3/kv/deleterange", JOBS, seconds_max=SECONDS_MAX)
+    watch = JOBS | {"start_revision": revision_of(members[0])}
     for member in members:
         response = first_events(member, watch | {"prev_kv": True})
-        _report(f"A watch of their previous values: {response.get('cancel_reason', 'served')}", members)
+        report(f"A watch of their previous values: {response.get('cancel_reason', 'served')}", members)
         assert len(first_events(member, watch)["events"]) == 50_000
     check_hashes(members)
 
@@ -92,27 +93,8 @@ INPUTS: dict[str, Callable[[list[Server]], None]] = {
 
 
 def _restart_full(members: list[Server], data: str) -> None:
-    _report(f"Refused after {data}", members)
+    report(f"Refused after {data}", members)
     restart(members)
-    _report("Restarted after SIGKILL", members)
+    report("Restarted after SIGKILL", members)
     assert attempt(members[0], "/v3/kv/put", {"key": "YQ=="}) is None
     assert any("memory is full" in error for member in members for error in status(member)["errors"])
-
-
-def _delete(members: list[Server], written: int) -> None:
-    response = call(members[0], "/v3/kv/deleterange", _JOBS, seconds_max=SECONDS_MAX)
-    assert int(response["deleted"]) == written
-    watched = first_events(members[-1], _JOBS | {"start_revision": response["header"]["revision"]})
-    _report(f"A watch of their deletion: {watched.get('cancel_reason', 'served')}", members)
-    _recover(members, "Deleted them at once")
-
-
-def _recover(members: list[Server], step: str) -> None:
-    recover(members)
-    check_hashes(members)
-    _report(f"{step}, compacted, and the alarm has ended", members)
-
-
-def _report(step: str, members: list[Server]) -> None:
-    assert [member.exit_code() for member in members] == [None] * len(members), f"a member has exited: {step}"
-    print(f"{step}; {describe_usage(members)}", flush=True)

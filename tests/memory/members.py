@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 
 from tests.harness.cgroups import child_cgroup, joining_command, own_cgroups
 from tests.harness.releases import earlier_command, extract_earlier_version
-from tests.harness.servers import Server, cluster_of
+from tests.harness.servers import Server, cluster_of, lone_member
 from tests.harness.tiers import Unavailable
 
 _OOM = "memory.oom_control"
@@ -37,19 +37,23 @@ def limited_members(
 
 
 @contextmanager
-def equal_members(count: int, limit_bytes: int) -> Iterator[list[Server]]:
+def equal_members(count: int, limit_bytes: int, *, are_separate: bool = False) -> Iterator[list[Server]]:
     """Yield members that have not started, each with the limit to itself. Fail if the kernel has killed any."""
     with TemporaryDirectory(dir=_ON_DISK) as folder, child_cgroup(_own_group(), {}) as parent:
-        members = cluster_of("trioetcd", Path(folder), count=count)
-        for member in members:
-            (group := parent / member.name).mkdir()
+        if are_separate:
+            members = [lone_member("trioetcd", Path(folder, str(number))) for number in range(count)]
+        else:
+            members = cluster_of("trioetcd", Path(folder), count=count)
+        groups = [parent / f"m{number + 1}" for number in range(count)]
+        for member, group in zip(members, groups, strict=True):
+            group.mkdir()
             for name, value in _limits(limit_bytes).items():
                 (group / name).write_text(value)
             member.wrapper = joining_command([group])
         try:
             yield members
         finally:
-            killed = [one.name for one in members if "oom_kill 0" not in (parent / one.name / _OOM).read_text()]
+            killed = [group.name for group in groups if "oom_kill 0" not in (group / _OOM).read_text()]
             assert not killed, f"the kernel has killed {killed}"
 
 
