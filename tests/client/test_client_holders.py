@@ -177,6 +177,32 @@ def test_a_task_that_can_never_run_again_gives_up_its_blocking_lock(client, fate
     assert client.lock("l").acquire(timeout=PATIENCE_SECONDS)
 
 
+def test_a_task_keeps_its_blocking_lock_on_a_loop_whose_timers_are_bounded(client):
+    class QtLoop(asyncio.SelectorEventLoop):
+        """Like qasync's loop, which passes a delay to Qt as 32 bits of milliseconds."""
+
+        now = 0.0
+
+        def time(self):
+            return self.now
+
+        def call_later(self, delay, *arguments, **options):
+            int(delay * 1000).to_bytes(4, signed=True)
+            return super().call_later(delay, *arguments, **options)
+
+    async def hold():
+        with client.lock("l"):
+            await asyncio.Event().wait()
+
+    with asyncio.Runner(loop_factory=QtLoop) as runner:
+        loop = runner.get_loop()
+        task = weakref.ref(loop.create_task(hold()))
+        for _ in range(3):
+            runner.run(asyncio.sleep(0))
+            loop.now += 2**31 / 1000
+        assert (is_freed(task), count_keys(client, "l")) == (False, 1)
+
+
 @pytest.mark.parametrize("loop", ["same", "other"])
 def test_a_task_that_outlives_a_client_keeps_nothing_of_it(etcd, loop):
     async def main():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import sys
 from contextvars import Context
 from typing import Any, Final
@@ -11,6 +10,8 @@ from weakref import WeakSet
 import trio
 
 _KEPT: Final[WeakSet[object]] = WeakSet()
+_TIMER_SECONDS: Final = 86_400
+"""Some event loops, such as Qt's, refuse a delay of more than 24 days."""
 
 
 def is_in_task() -> bool:
@@ -21,13 +22,23 @@ def keep_task() -> None:
     """Keep the current asyncio task alive until it is done, or its loop is closed or dropped.
 
     asyncio refers to tasks weakly, so the collector would end the blocks of a task that waits forever. The reference
-    belongs to a timer that never fires. If the client had it, a task whose loop is gone would keep its locks for good.
+    belongs to a timer of the loop. If the client had it, a task whose loop is gone would keep its locks for good.
     """
     if (task := _asyncio_task()) is not None and task not in _KEPT:
-        context = Context()  # a copy of the task's context would keep its values alive
-        timer = task.get_loop().call_later(math.inf, _KEPT.discard, task, context=context)
-        task.add_done_callback(lambda _: timer.cancel(), context=context)
+        _Keeper(task)
         _KEPT.add(task)
+
+
+class _Keeper:
+    """Its callbacks get an empty context, because a copy of the task's would keep its values alive."""
+
+    def __init__(self, task: Any) -> None:
+        self._task = task
+        self._start_timer()
+        task.add_done_callback(lambda _: self._timer.cancel(), context=Context())
+
+    def _start_timer(self) -> None:
+        self._timer = self._task.get_loop().call_later(_TIMER_SECONDS, self._start_timer, context=Context())
 
 
 def _asyncio_task() -> Any:
