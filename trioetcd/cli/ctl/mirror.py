@@ -140,7 +140,7 @@ class Copy:
                     await self._target.write([self._write_of(event) for event in events])
                     self._copied += len(events)
                     assert events[0].kv is not None
-                    revision = events[0].kv.mod_revision + 1  # `watch.next_revision` would skip buffered events
+                    revision = events[0].kv.mod_revision + 1
             except Compacted as error:
                 raise Refusal(
                     f"{error.message}: cannot resume at revision {revision}. Run again without --rev for a full copy, "
