@@ -66,6 +66,26 @@ async def test_places_are_recognized_by_their_names_and_skipped(autojump_clock, 
 
 
 @COMMANDS
+async def test_the_places_of_a_read_write_lock_of_etcds_go_client_are_skipped(autojump_clock, capsys, command):
+    """Its session outlives the lock, so a recreated key would hold the lock until that program exits."""
+    now = 1_800_000_000_000_000_000
+    places = [f"lock/read/{now}", f"lock/write/{now}"]
+    others = {f"a/read/{now}": ("", 0), f"b/read/{now}": ("data", 7), f"c/unread/{now}": ("", 7), "d/read/1": ("", 7)}
+    async with MemoryCluster(1) as cluster:
+        client = cluster.client
+        await client.lease_grant(60, lease_id=7)
+        for key, (value, lease) in (dict.fromkeys(places, ("", 7)) | others).items():
+            await client.put(key, value, lease=lease)
+        restore = await save(cluster, command)
+        await client.delete("", prefix=True)
+        await restore()
+        assert [pair.key.decode() for pair in (await client.get("", prefix=True)).kvs] == [*others]
+    output = capsys.readouterr()
+    omitted = [line.removeprefix("omit lock  ") for line in output.out.splitlines() if line.startswith("omit lock")]
+    assert listed(output.err) + omitted == places
+
+
+@COMMANDS
 @pytest.mark.parametrize("has_ended", [False, True])
 async def test_a_former_holder_gets_neither_its_lock_nor_its_lease_back(autojump_clock, command, has_ended):
     async with MemoryCluster(1) as cluster:

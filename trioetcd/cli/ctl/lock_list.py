@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -26,9 +25,8 @@ from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.key_completion import complete_key
 from trioetcd.cli.ctl.output.terminal import decode_key, escape_line
 from trioetcd.client import Client
-from trioetcd.client.batches import call_for_each, is_place
+from trioetcd.client.batches import call_for_each, is_named_after_lease, is_place
 
-_NANOSECONDS: Final = re.compile(rb"\d{19}")
 _LOOKUPS_MAX: Final = 100
 """The leases that are looked up at a time."""
 
@@ -73,14 +71,15 @@ async def list_locks(call: Invocation, prefix: str) -> None:
 
 def _place_of(pair: m.KeyValue, prefix: bytes) -> _Place | None:
     """Only a lock whose keys are all under `prefix` counts, because a part of a queue would show the wrong holder."""
-    name, slash, suffix = pair.key.rpartition(b"/")
-    if not (pair.lease and slash):
+    if not is_place(pair.key, pair.value, pair.lease):
         return None
-    is_named_after_lease = is_place(pair.key, pair.lease)
+    name = pair.key.rpartition(b"/")[0]
     shared, slash, mode = name.rpartition(b"/")
     if slash and mode in (b"read", b"write") and len(prefix) <= len(shared) + 1:
-        return _Place(shared, mode.decode(), pair) if is_named_after_lease or _NANOSECONDS.fullmatch(suffix) else None
-    return _Place(name, "", pair) if is_named_after_lease and len(prefix) <= len(name) + 1 else None
+        return _Place(shared, mode.decode(), pair)
+    return (
+        _Place(name, "", pair) if is_named_after_lease(pair.key, pair.lease) and len(prefix) <= len(name) + 1 else None
+    )
 
 
 async def _remaining_ttls(client: Client, leases: Sequence[int]) -> dict[int, int]:
