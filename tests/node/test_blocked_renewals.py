@@ -229,6 +229,21 @@ async def test_a_leader_that_cannot_apply_does_not_answer_from_a_stale_lease(aut
 
 
 @pytest.mark.slow
+async def test_a_leader_that_cannot_apply_renews_nothing_once_it_is_cut_off(autojump_clock):
+    """It still believes that it leads, while the others may elect a successor."""
+    async with checkpointed("leader") as (cluster, client), stream_for(client, SHORT) as stream:
+        await stream.receive()
+        (leader := cluster.leader()).stall_disk()
+        await ask(cluster.others(leader)[0], m.PutRequest(key=b"a"))
+        stall(cluster)
+        await keep_short_alive(stream, 2)
+        cluster.isolate(leader)
+        stream.send(m.LeaseKeepAliveRequest(ID=SHORT))
+        assert not await drain(stream, 0.8)
+        assert leader.is_leader
+
+
+@pytest.mark.slow
 async def test_a_leader_that_cannot_apply_its_retirement_renews_nothing(autojump_clock):
     fence = partial(m.AlarmRequest, m.AlarmAction.ACTIVATE, alarm=m.AlarmType.CORRUPT)
     async with checkpointed("leader") as (cluster, client):
