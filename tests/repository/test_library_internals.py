@@ -1,5 +1,5 @@
 """Every undocumented part of a library that trioetcd uses. pyproject.toml has an upper bound for each library,
-except pyOpenSSL and cryptography, and except Trio, whose private names are optional.
+except pyOpenSSL and cryptography, and except Trio and freezegun, whose private names are optional.
 
 If one of these tests fails after an upgrade, adapt the module that it names before raising the bound.
 """
@@ -22,6 +22,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import click
+import freezegun.api
 import hpack
 import pytest
 import time_machine
@@ -143,6 +144,12 @@ def test_time_machine_asks_its_traveller_for_each_reading() -> None:
         traveller.time_ns = iter([5_000_000_000, 6_000_000_000]).__next__
         readings = time.time(), datetime.now(UTC).timestamp()
     assert readings == (5, 6)
+
+
+def test_freezegun_recognizes_clocks_by_their_ids_and_caches_where_it_found_them() -> None:
+    """Used by `testing/clocks.py`. Without them, it only misses clocks that were imported by name."""
+    assert id(time.monotonic) in freezegun.api._real_time_object_ids
+    assert isinstance(freezegun.api._GLOBAL_MODULES_CACHE, dict)
 
 
 def test_hpack_exposes_its_huffman_codec() -> None:

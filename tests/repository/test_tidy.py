@@ -51,7 +51,10 @@ BANS = (
     Ban(
         "datetime.datetime.now",
         "the wall clock is passed in",
-        owners=("log/__init__.py", "cli/cert/", "cli/ctl/snapshot.py", "cli/proxy/grpc_proxy.py", "log/files.py"),
+        owners=(
+            *("log/__init__.py", "cli/cert/", "cli/ctl/snapshot.py", "cli/proxy/grpc_proxy.py", "log/files.py"),
+            "testing/clocks.py",
+        ),
     ),
     Ban("datetime.datetime.utcnow", "the wall clock is passed in"),
     Ban("datetime.date.today", "the wall clock is passed in"),
@@ -132,7 +135,7 @@ BANS = (
             *("cli/member/local_cluster.py", "cli/files/new_member.py"),
             "client/environment.py",  # `connect()` without endpoints
             "storage/engine/closed_copy.py",  # TMPDIR, for offline commands
-            "testing/reports.py",  # PYTHONHASHSEED
+            "testing/fixtures.py",  # PYTHONHASHSEED
         ),
     ),
     Ban("os.getenv", "the environment is read once, by the command"),

@@ -15,12 +15,14 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from time import monotonic
+from unittest.mock import patch
 
 import freezegun
 import pytest
 import time_machine
 import trio
 
+from tests.testing.projects import OURS, run_pytest
 from trioetcd.testing.aio_virtual import AioVirtualEtcd
 
 pytestmark = pytest.mark.etcd(size=1)
@@ -130,6 +132,27 @@ async def test_a_sleep_in_a_thread_delays_only_its_caller(virtual_etcd_aio):
         await asyncio.to_thread(time.sleep, -1)
 
 
+@pytest.mark.etcd(start=PAST)
+@pytest.mark.parametrize("is_spawned", [False, True])
+async def test_a_clock_function_may_itself_be_the_callback(is_spawned, virtual_etcd_aio):
+    async def main():
+        loop, first = asyncio.get_running_loop(), readings()
+        assert (await asyncio.to_thread(datetime.now, UTC)).year == 2001
+        await asyncio.to_thread(time.sleep, 1)
+        await loop.run_in_executor(None, time.sleep, 1)
+        loop.call_soon(time.sleep, 1)
+        await asyncio.sleep(0)
+        assert_advanced(first, readings(), 3)
+        ended.set()
+
+    ended = asyncio.Event()
+    if is_spawned:
+        virtual_etcd_aio.spawn(main, "app")
+    else:
+        await main()
+    await ended.wait()
+
+
 async def test_a_blocking_sleep_stops_the_loop_but_not_the_renewals(virtual_etcd_aio):
     async with virtual_etcd_aio.connect() as client, client.lock("job", ttl=3) as lock:
         timer, first = asyncio.ensure_future(asyncio.sleep(1)), readings()
@@ -177,9 +200,65 @@ def test_a_wall_clock_that_is_already_mocked_stays_so(mock):
         assert etcd.run(main) == expected
 
 
+@pytest.mark.parametrize("real_clocks", [False, True])
+def test_the_log_does_not_read_a_mocked_clock(real_clocks):
+    async def main():
+        await etcd.kill(0)
+
+    etcd = AioVirtualEtcd(1, real_clocks=real_clocks)
+    with patch("time.time", wraps=time.time) as mock:
+        etcd.run(main)
+    mock.assert_not_called()
+
+
 @pytest.mark.parametrize(
     "options", [{"start": "2030-01-01"}, {"start": "soon"}, {"start": 5}, {"start": PAST, "real_clocks": True}]
 )
 def test_a_bad_start_is_refused(options):
     with pytest.raises(ValueError, match="start"):
         AioVirtualEtcd(1, **options)
+
+
+MOCKING = """
+import time
+from time import monotonic
+import freezegun, pytest
+
+pytestmark = pytest.mark.etcd(size=1)
+REAL = time.monotonic, time.sleep
+
+def assert_freezes(clock):
+    with freezegun.freeze_time("2001-01-01") as frozen:
+        began = clock()
+        frozen.tick(100)
+        assert clock() - began == 100
+
+async def test_virtual(virtual_etcd_aio):
+    assert_freezes(lambda: monotonic())
+    began = monotonic()
+    await virtual_etcd_aio.advance(1000)
+    assert min(monotonic(), time.monotonic()) - began >= 1000
+
+def test_real():
+    assert_freezes(lambda: monotonic())
+
+test_virtual_again, test_real_again = test_virtual, test_real
+
+async def test_patches_and_imports(monkeypatch, virtual_etcd):
+    monkeypatch.setattr(time, "sleep", print)
+    import late
+
+def test_afterwards():
+    import late
+    assert (late.now, time.sleep) == REAL
+    assert_freezes(lambda: late.now())
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_other_mocks_of_the_clocks_work_in_a_virtual_test_and_after_it(tmp_path):
+    (tmp_path / "test_app.py").write_text(MOCKING)
+    (tmp_path / "late.py").write_text("from time import monotonic as now")
+    output = run_pytest(tmp_path, OURS)
+    assert "= 6 passed in" in output, output

@@ -10,6 +10,7 @@ from contextlib import closing
 import pytest
 
 from tests.testing.projects import OURS, reports, run_pytest
+from trioetcd.client.transport.endpoints import parse_endpoint
 from trioetcd.testing.offline import Offline
 from trioetcd.testing.server import MemoryServer
 
@@ -84,6 +85,13 @@ async def test_another_error(virtual_etcd):
         gateway(REAL).put("k", "v")
     assert False
 
+@pytest.mark.xfail
+@pytest.mark.parametrize("passes", [False, True])
+async def test_expected_failure(virtual_etcd, passes):
+    with suppress(Exception):
+        gateway(REAL).put("k", "v")
+    assert passes
+
 @pytest.fixture(scope="module")
 def shared():
     with MemoryServer() as server, server.connect() as client:
@@ -130,13 +138,31 @@ def test_real_addresses_are_refused_from_the_first_fixture_to_the_last_teardown(
     assert failed.keys() == {f"test_{name}" for name in names.split()}, output
     for report in failed.values():
         assert f"allow_hosts=['127.0.0.1:{port}']" in report
-    assert re.search("4 failed, 5 passed.* 3 errors", output), output
+    assert re.search("4 failed, 5 passed, 2 xfailed.* 3 errors", output), output
 
 
 @pytest.mark.parametrize("allowed", ["127.0.0.1", "127.0.0.1:{}", "localhost", "localhost:{}"])
 def test_a_host_is_allowed_by_address_or_by_name(allowed, listener):
     with Offline([allowed.format(listener.getsockname()[1])]).enforced():
         socket.create_connection(listener.getsockname()).close()
+
+
+@pytest.mark.parametrize("allowed", ["127.0.0.1", "127.0.0.1:{}", "[::1]:{}"])
+def test_one_loopback_address_allows_localhost(allowed, listener):
+    """Most systems resolve it to both addresses, and libraries try them in turn."""
+    port = listener.getsockname()[1]
+    with Offline([allowed.format(port)]).enforced() as offline:
+        offline.check_endpoints([parse_endpoint(f"{host}:{port}") for host in ("localhost", "[::1]", "127.0.0.1")])
+        socket.create_connection(("localhost", port)).close()
+    assert was_dialed(listener)
+
+
+def test_the_advice_also_works_for_a_server_whose_port_varies(listener):
+    with Offline().enforced(), pytest.raises(RuntimeError) as refusal:
+        socket.create_connection(listener.getsockname())
+    (host,) = re.findall(r"'(\S+)' if its port varies", str(refusal.value))
+    with socket.create_server(("127.0.0.1", 0)) as next_run, Offline([host]).enforced():
+        socket.create_connection(next_run.getsockname()).close()
 
 
 @pytest.mark.parametrize("method", ["connect", "connect_ex"])

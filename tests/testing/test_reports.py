@@ -15,6 +15,7 @@ from tests.testing.projects import OURS, reports, run_pytest
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
+NOT_FIXED = "This run had no fixed PYTHONHASHSEED"
 CRON = """
 import asyncio, logging, time, uuid
 import pytest
@@ -122,4 +123,13 @@ def test_a_failure_names_its_start_and_hash_seed_and_leaves_the_real_clocks(fixt
     assert re.search(r"KeyboardInterrupt.*= 3 failed, 1 passed in .*at exit: True True", output, re.DOTALL), output
     report = reports(output)["test_fails"]
     assert re.search(r"etcd member logs.* kill  member=m0\n", report, re.DOTALL)
-    assert "pytest test_app.py::test_fails --etcd-seed=0 --etcd-start=2001-01-01T00:00:00Z\nPYTHONHASHSEED is" in report
+    assert f"pytest test_app.py::test_fails --etcd-seed=0 --etcd-start=2001-01-01T00:00:00Z\n{NOT_FIXED}" in report
+
+
+@pytest.mark.parametrize(("at_start", "later"), [("random", "5"), ("7", "5"), ("7", "")])
+def test_only_the_hash_seed_that_python_started_with_counts(at_start, later, tmp_path):
+    (tmp_path / "conftest.py").write_text(f"import os; os.environ['PYTHONHASHSEED'] = {later!r}")
+    (tmp_path / "test_app.py").write_text("async def test_fails(virtual_etcd): assert False")
+    output = run_pytest(tmp_path, OURS, PYTHONHASHSEED=at_start)
+    assert re.findall(r"^PYTHONHASHSEED=(\d+) pytest", output, re.MULTILINE) == re.findall(r"\d+", at_start)
+    assert (NOT_FIXED in output) == (at_start == "random")

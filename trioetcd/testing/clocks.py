@@ -5,7 +5,7 @@
 
 The clocks start at the real ones, so that a token or a cache from a fixture stays valid. Only the program's threads see
 them, because the others wait in real time. The replacements act as the real functions for everyone else, and after the
-test, because a module that is imported meanwhile keeps them.
+test, because an object that is created meanwhile keeps them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from typing import Any, Final, Protocol
 import time_machine
 import trio.testing
 
-from trioetcd.testing.rebinding import rebound
+from trioetcd.testing.rebinding import rebind_globals, rebound
 
 _SECOND_NS: Final = 1_000_000_000
 _READING_NS: Final = 1000
@@ -39,6 +39,8 @@ _ON_REAL_TIME: Final = frozenset(
     {"asyncio", "concurrent", "multiprocessing", "queue", "socket", "subprocess", "threading", "trio", "trioetcd"}
 )
 """These packages wait for real things: `queue.Queue().get(timeout=1)` would never end."""
+_CALLBACK_RUNNERS: Final = frozenset({"asyncio.events", "trioetcd.testing.aio.runs", "trioetcd.testing.aio.threads"})
+"""These modules read no clock themselves, but call one for the program, as in `to_thread(time.sleep, 1)`."""
 _OBSERVERS: Final = frozenset({"_pytest", "hypothesis", "logging", "prometheus_client", "structlog"})
 """Their readings take no time, or the log level and Hypothesis's garbage collection hook would change a run."""
 
@@ -114,6 +116,7 @@ class Clocks:
             vars(stack.enter_context(time_machine.travel(0)))["time_ns"] = _wall_ns
         stand_ins = {one.real[0]: one for one in _STAND_INS if getattr(time, one.name) in (*one.real, one)}
         stack.enter_context(rebound(stand_ins, except_in=_ON_REAL_TIME))
+        _introduce_to_freezegun(stack)
         stack.callback(setattr, uuid, "os", vars(uuid)["os"])
         vars(uuid)["os"] = SimpleNamespace(**vars(os) | {"urandom": self._urandom})
         stack.callback(_INSTALLED.pop, self, None)
@@ -121,7 +124,9 @@ class Clocks:
 
     def log_time(self) -> float:
         """Return the timestamp that `logging` would give a record of the program."""
-        return time.time() if self.start is None else self.read_ns("time", "logging") / _SECOND_NS
+        if self.start is None:
+            return datetime.now(UTC).timestamp()  # `time.time` may be a mock that counts its calls
+        return self.read_ns("time", "logging") / _SECOND_NS
 
     def read_ns(self, clock: str, caller: str) -> int:
         now = self.timeline.program_time() or 0
@@ -145,11 +150,26 @@ def parse_start(start: datetime | str) -> datetime:
     return parsed
 
 
+def remove_leftovers() -> None:
+    """Restore the clocks in modules that were imported during a test, or whose mocks were undone after it."""
+    rebind_globals({one: one.real[0] for one in _STAND_INS})
+
+
+def _introduce_to_freezegun(stack: ExitStack) -> None:
+    """It finds imported clocks by their IDs, and caches its findings for all later tests."""
+    api = getattr(sys.modules.get("freezegun.api"), "__dict__", {})
+    if (ids := api.get("_real_time_object_ids")) is not None and "_GLOBAL_MODULES_CACHE" in api:
+        changes = {"_real_time_object_ids": {*ids, *map(id, _STAND_INS)}, "_GLOBAL_MODULES_CACHE": {}}
+        stack.callback(api.update, {name: api[name] for name in changes})
+        api.update(changes)
+
+
 def _of_caller() -> tuple[Clocks | None, str]:
     """Return the clocks that the caller of this function's caller sees, and its top-level package."""
     frame = sys._getframe(1).f_back  # noqa: SLF001 # documented
-    caller = "" if frame is None else str(frame.f_globals.get("__name__")).partition(".")[0]
-    if caller not in _ON_REAL_TIME:
+    module = "" if frame is None else str(frame.f_globals.get("__name__"))
+    caller = module.partition(".")[0]
+    if caller not in _ON_REAL_TIME or module in _CALLBACK_RUNNERS:
         for clocks in [*_INSTALLED]:
             if clocks.timeline.program_time() is not None:
                 return clocks, caller

@@ -84,12 +84,14 @@ class Offline:
             return
         if host in _LOOPBACK and port in MEMORY_SERVER_PORTS:
             return
-        wanted = {(host, port), (host, None)}
+        names = _LOOPBACK if host in _LOOPBACK else {host}  # libraries try each address of localhost in turn
+        wanted = {(name, one) for name in names for one in (port, None)}
         if wanted.isdisjoint(self._allowed) and wanted.isdisjoint(self._allowed_addresses):
             address = host if port == 0 else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
             self.refuse(
                 f"a test on virtual time tried to reach the real address {address}. {_REMEDY} "
-                f"If the test may use that server, add @pytest.mark.etcd(allow_hosts=[{address!r}])."
+                f"If the test may use that server, add @pytest.mark.etcd(allow_hosts=[{address!r}]), "
+                f"or list {host!r} if its port varies."
             )
 
     @cached_property

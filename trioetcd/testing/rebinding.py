@@ -8,11 +8,12 @@ before the program is imported would need no search, but would affect every proj
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from types import CellType, FunctionType, MemberDescriptorType
+from types import CellType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
 
@@ -27,6 +28,15 @@ def rebound(replacements: Mapping[Any, object], *, except_in: AbstractSet[str]) 
     with ExitStack() as stack:
         _replace(replacements, except_in, stack)
         yield
+
+
+def rebind_globals(replacements: Mapping[Any, object]) -> None:
+    """Replace each key by its value for good. Only modules are searched, which takes a few milliseconds."""
+    by_id = {id(old): new for old, new in replacements.items()}
+    for module in [one for one in [*sys.modules.values()] if issubclass(type(one), ModuleType)]:
+        namespace = object.__getattribute__(module, "__dict__")  # `vars` would load a lazy module
+        if not by_id.keys().isdisjoint(map(id, [*namespace.values()])):
+            namespace.update({name: by_id[id(old)] for name, old in [*namespace.items()] if id(old) in by_id})
 
 
 def _replace(replacements: Mapping[Any, object], except_in: AbstractSet[str], stack: ExitStack) -> None:

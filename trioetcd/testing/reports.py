@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 from collections.abc import Iterator
 from datetime import UTC
@@ -13,7 +12,9 @@ from trioetcd.testing.clocks import Clocks
 from trioetcd.testing.recent_logs import RecentLogs
 
 
-def sections(item: pytest.Item, seed: int, logs: RecentLogs, clocks: Clocks) -> Iterator[tuple[str, str]]:
+def sections(
+    item: pytest.Item, seed: int, hash_seed: str, logs: RecentLogs, clocks: Clocks
+) -> Iterator[tuple[str, str]]:
     """Yield titles and texts. If the cluster did not start, the members' logs are the only explanation."""
     if item.config.getoption("etcd_logs") or not logs.has_test_begun:
         title, text = "etcd member logs", logs.of_test(with_members=True)
@@ -21,10 +22,10 @@ def sections(item: pytest.Item, seed: int, logs: RecentLogs, clocks: Clocks) -> 
         title, text = "etcd faults", logs.of_test(with_members=False)
     if text:
         yield title, text
-    yield "etcd seed", _how_to_repeat(item, seed, clocks)
+    yield "etcd seed", _how_to_repeat(item, seed, hash_seed, clocks)
 
 
-def _how_to_repeat(item: pytest.Item, seed: int, clocks: Clocks) -> str:
+def _how_to_repeat(item: pytest.Item, seed: int, hash_seed: str, clocks: Clocks) -> str:
     folder = item.config.invocation_params.dir
     path = item.path.relative_to(folder) if item.path.is_relative_to(folder) else item.path
     test = f"{path}::{item.nodeid.partition('::')[2]}"
@@ -32,10 +33,11 @@ def _how_to_repeat(item: pytest.Item, seed: int, clocks: Clocks) -> str:
     if clocks.start is not None:
         words.append(f"--etcd-start={clocks.start.astimezone(UTC).isoformat().replace('+00:00', 'Z')}")
     lines = [f"Failed with seed {seed}. Repeat it, with --etcd-logs for the members' logs:"]
-    if (hash_seed := os.environ.get("PYTHONHASHSEED", "")).isdecimal():
+    if hash_seed.isdecimal():
         return "\n".join([*lines, f"PYTHONHASHSEED={hash_seed} {shlex.join(words)}"])
     # Python does not reveal a random hash seed, and no value of the variable would equal it.
     advice = (
-        "PYTHONHASHSEED is not set, so sets of strings will have another order. If that matters, set it for every run."
+        "This run had no fixed PYTHONHASHSEED, so a failure that depends on the order of a set of strings may not "
+        "repeat. Set that variable before pytest starts, in every run."
     )
     return "\n".join([*lines, shlex.join(words), advice])
