@@ -262,3 +262,28 @@ def test_other_mocks_of_the_clocks_work_in_a_virtual_test_and_after_it(tmp_path)
     (tmp_path / "late.py").write_text("from time import monotonic as now")
     output = run_pytest(tmp_path, OURS)
     assert "= 6 passed in" in output, output
+
+
+WITHOUT_TIME_MACHINE = """
+import pytest
+
+@pytest.fixture(autouse=True)
+def shared():
+    pass
+
+async def test_virtual(virtual_etcd):
+    pass
+
+def test_real(etcd):
+    pass
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_only_the_virtual_fixtures_need_time_machine(tmp_path):
+    (tmp_path / "conftest.py").write_text("import sys; sys.modules['time_machine'] = None")
+    (tmp_path / "test_app.py").write_text(WITHOUT_TIME_MACHINE)
+    output = run_pytest(tmp_path, OURS)
+    assert "= 1 passed, 1 error in" in output, output
+    assert "time_machine" in output
