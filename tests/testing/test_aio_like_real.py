@@ -257,3 +257,28 @@ def test_a_healthy_gather_does_not_fail_the_run(ending):
         return "passed"
 
     assert on_virtual_loop(main) == "passed"
+
+
+@pytest.mark.parametrize("ending", ["kept", "dropped", "cancelled"])
+async def test_a_test_may_end_inside_a_generator_that_holds_blocks(ending, virtual_etcd_aio):
+    """asyncio closes a generator at the same time as the generators behind its `async with` blocks."""
+
+    async def follow():
+        async with virtual_etcd_aio.connect() as client, client.lock("job"), client.watch("k") as watch:
+            yield watch
+
+    async def consume():
+        async for _ in follow():
+            has_begun.set()
+            await idle()
+
+    has_begun = asyncio.Event()
+    if ending == "cancelled":
+        start(consume())
+        await has_begun.wait()
+    else:
+        await anext(generator := follow())
+        if ending == "kept":
+            kept.append(generator)
+    async with virtual_etcd_aio.connect() as client:
+        assert (await client.get("job/", prefix=True)).count == 1

@@ -33,6 +33,7 @@ _TO_THREAD: Final = _ANYIO and import_module("anyio.to_thread")
 _EXIT_SECONDS: Final = 60.0
 """How long cancelled tasks may take to exit, on virtual time."""
 _CRASHED_CANCELLATIONS: Final = 5
+_GENERATOR_CLASHES: Final = ("asynchronous generator is already running", "generator didn't stop after athrow()")
 _UNHANDLED: Final = (
     "No task awaited or caught this error, so asyncio could only log it. Catch it, or call loop.set_exception_handler."
 )
@@ -142,6 +143,8 @@ class Program(Generic[T]):
         error = context.get("exception")
         if isinstance(error, asyncio.CancelledError):  # a cancelled `gather` ends with one
             return False
+        if self._loop.is_ending and _is_from_closing_generators(error):
+            return False
         if error is not None and not _is_from_closed_client(error):
             self._unhandled.append(error)
         return True
@@ -185,6 +188,11 @@ def _is_from_closed_client(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_from_closed_client, error.exceptions))
     return isinstance(error, RuntimeError) and error.args == (CLOSED,)
+
+
+def _is_from_closing_generators(error: BaseException | None) -> bool:
+    """At the end, asyncio closes an unfinished generator at the same time as those behind its `async with` blocks."""
+    return isinstance(error, RuntimeError) and str(error).endswith(_GENERATOR_CLASHES)
 
 
 @contextmanager
