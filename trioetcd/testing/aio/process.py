@@ -25,7 +25,7 @@ class Process:
     error, the test fails immediately.
 
     Processes share one interpreter. Module globals survive a restart, a crash does not release a shared `asyncio.Lock`,
-    and a blocking call stops all processes.
+    and a blocking call stops all processes. A process stops only at an `await`, so never inside a call in a thread.
 
     Attributes:
         name: identifies the process in the log of faults.

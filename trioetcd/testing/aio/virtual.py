@@ -62,8 +62,15 @@ class AioVirtualEtcd:
     During `run`, every `aio.connect` reaches this cluster. Addresses other than `endpoints` are assigned to the members
     in turn, when they are first dialed.
 
+    The wall clock starts up to two seconds ahead of the real one, and then follows the simulation, so a cron job meets
+    other faults in each run unless `start` is set. `time.monotonic` starts at the real one, but `loop.time` near zero.
+
+    These stay real: `secrets`, blocking I/O, the times of files and SQLite, the clocks of the program's own threads,
+    and a `time.monotonic` that a Pydantic field or a list held before the run. The seed does not determine the order of
+    `as_completed(coroutines)`, of anyio's cancellations, or of garbage collection.
+
     Args:
-        start: Where the virtual wall clock begins, such as "2030-01-01T00:00Z" (default: within two seconds from now).
+        start: Where the virtual wall clock begins, such as "2030-01-01T00:00Z".
         real_clocks: Leave `time`, `datetime` and `uuid` alone.
         allow_hosts: The real servers that the program may connect to, each as HOST or HOST:PORT. Any `MemoryServer`
             of this process is allowed too.
@@ -152,7 +159,8 @@ class AioVirtualEtcd:
     def run(self, main: Callable[[], Coroutine[Any, Any, T]], *, seconds: float | None = None) -> T:
         """Like `asyncio.run(main())`, on virtual time and beside the cluster. It also seeds the `random` module.
 
-        A task's error that nobody awaits is raised at the end, unless the program sets the loop's exception handler.
+        An error that nobody retrieves is raised at the end, even one from a task's final cleanup, unless `gather`
+        discards it or the program sets the loop's exception handler.
 
         Raises:
             TimeoutError: `main` ran for `seconds` that `advance` did not skip, or a task ignored its cancellation.
