@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -21,10 +22,11 @@ _KILLED_AT_WRITE = """
 import os, runpy, signal
 from trioetcd.storage.machine import StateMachine
 write_with, writes = StateMachine._write_with, []
-def write_and_die(*arguments):
-    yield from write_with(*arguments)
+def write_and_die(machine, batch, prefix):
+    yield from write_with(machine, batch, prefix)
     writes.append(None)
     if len(writes) == {number}:
+        print("killed after", "a part" if prefix else "the last part", flush=True)
         os.kill(os.getpid(), signal.SIGKILL)
 StateMachine._write_with = write_and_die
 runpy.run_module("trioetcd", run_name="__main__")
@@ -33,17 +35,23 @@ runpy.run_module("trioetcd", run_name="__main__")
 
 def check_deletion() -> None:
     with TemporaryDirectory() as folder:
-        earlier = earlier_command(extract_earlier_version(Path(folder, "release"), _ATOMIC_RELEASE))
-        members = cluster_of("trioetcd", Path(folder), count=3)
-        members[0].use_program(earlier)
-        with running(*members):
-            for number in count(1):
-                if _kill_at_write(members, number, earlier):
-                    break
-            assert number > 2, "the deletion was not written in parts"
+        interrupt_each_part(cluster_of("trioetcd", Path(folder), count=3))
 
 
-def _kill_at_write(members: list[Server], number: int, earlier: list[str]) -> bool:
+def interrupt_each_part(members: list[Server], cut_power: Callable[[], None] | None = None) -> None:
+    """Run three members, and kill the last after each part. `cut_power` then discards its unsynced writes."""
+    earlier = earlier_command(extract_earlier_version(members[0].directory / "release", _ATOMIC_RELEASE))
+    members[0].use_program(earlier)
+    with running(*members):
+        for number in count(1):
+            if _kill_at_write(members, number, earlier, cut_power):
+                break
+        assert number > 2, "the deletion was not written in parts"
+
+
+def _kill_at_write(
+    members: list[Server], number: int, earlier: list[str], cut_power: Callable[[], None] | None
+) -> bool:
     """Return whether that write was the deletion's last."""
     old, _, victim = members
     _restart_as(victim, [sys.executable, "-c", _KILLED_AT_WRITE.format(number=number)])
@@ -51,15 +59,19 @@ def _kill_at_write(members: list[Server], number: int, earlier: list[str]) -> bo
     with suppress(OSError):  # the victim may be the leader
         call(old, "/v3/kv/deleterange", under(b"jobs/"), seconds_max=30)
     assert wait_for(victim.exit_code, "the kill", seconds_max=60) == -signal.SIGKILL
+    is_last = "killed after the last part" in victim.log_path.read_text()
+    if cut_power is not None:
+        cut_power()
     victim.use_program(earlier)
     victim.spawn()
-    is_last = wait_for(lambda: _serves(victim), f"{_ATOMIC_RELEASE} to serve or exit", seconds_max=60, every=0.1)
-    assert is_last or victim.exit_code() == 1
+    serves = wait_for(lambda: _serves(victim), f"{_ATOMIC_RELEASE} to serve or exit", seconds_max=60, every=0.1)
+    assert serves or victim.exit_code() == 1
+    assert serves == is_last or cut_power is not None  # a cut may lose any number of the parts
     for program in (trioetcd_command(), earlier):
         _restart_as(victim, program)
         check_hashes(members)
         assert "count" not in call(victim, "/v3/kv/range", under(b"jobs/") | {"count_only": True})
-    outcome = "started" if is_last else "exited, and started after this release had run once"
+    outcome = "started" if serves else "exited, and started after this release had run once"
     print(f"Killed after write {number}: {_ATOMIC_RELEASE} {outcome}; the hashes are equal", flush=True)
     return is_last
 

@@ -25,6 +25,7 @@ from tests.harness.calls import call, wait_for
 from tests.harness.namespaces import require_namespaces
 from tests.harness.servers import Server, ServerError, cluster_of
 from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
+from tests.memory.deletion import interrupt_each_part
 from tests.process.loop_disk import MKFS_OPTIONS, LoopDisk, loop_disk
 
 FLAGS = ("--snapshot-count=20", "--snapshot-catchup-entries=2", "--log-level=info")
@@ -146,7 +147,11 @@ def moved_member(rig: Rig) -> None:
     first_write(rig)
 
 
-MEMBER_COUNTS = {first_start: 1, writes: 1, snapshot_swap: 3, moved_member: 1}
+def large_deletion(rig: Rig) -> None:
+    interrupt_each_part([*rig.others, rig.victim], rig.cut)
+
+
+MEMBER_COUNTS = {first_start: 1, writes: 1, snapshot_swap: 3, moved_member: 1, large_deletion: 3}
 
 
 def survives(scenario: Callable[[Rig], None], kind: str, *, count: int, is_unsafe: bool) -> bool:
