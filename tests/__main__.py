@@ -34,7 +34,7 @@ RUNNERS = {
     "power-cuts": ("tests.process.power_cuts", "real members that lose power on ext4 and XFS"),
     "soak": ("tests.process.soak", "real members under a long, varied load"),
     "leases": ("tests.process.many_leases", "10,000 leases on distant real members"),
-    "memory": ("tests.memory", "a real member whose history would exceed its memory limit"),
+    "memory": ("tests.memory", "real members whose data would exceed their memory limits"),
     "kubelet": ("tests.kubelet", "the image and the manifests, under Podman and on a real kubelet"),
     "fuzz": ("tests.fuzz", "one parser, with atheris"),
     "release": ("tests.release", "all of the above, resumable, with one summary"),
