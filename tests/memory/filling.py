@@ -94,7 +94,7 @@ def restart(members: Sequence[Server]) -> None:
 def recover(members: Sequence[Server]) -> None:
     """Compact as the manual says, and wait until the alarm has ended by itself."""
     page = Page("SPACE.md", members[0].directory)
-    page.environment |= {"ETCDCTL_ENDPOINTS": members[0].client_url, "ETCDCTL_COMMAND_TIMEOUT": f"{SECONDS_MAX}s"}
+    page.environment["ETCDCTL_ENDPOINTS"] = members[0].client_url
     (commands,) = page.blocks("When the database is full")
     required = "\n".join(line for line in commands.splitlines() if "# optional" not in line)
     subprocess.run(["bash", "-ec", required], env=page.environment, stdout=subprocess.DEVNULL, check=True)
