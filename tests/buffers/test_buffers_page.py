@@ -6,7 +6,16 @@ import re
 
 import pytest
 
-from tests.buffers.rows import BOUNDED_BY_OTHER_ROWS, MEMBER_PACKAGES, PIECE, ROWS, WATCH_SHARE
+from tests.buffers.rows import (
+    BOUNDED_BY_OTHER_ROWS,
+    DIVISORS,
+    MEMBER_PACKAGES,
+    PIECE,
+    ROWS,
+    UNCONSUMED,
+    WATCH_SHARE,
+    constant,
+)
 from tests.harness.servers import REPOSITORY
 
 QUEUE = re.compile(r"\b(deque|open_memory_channel|FairQueue|SimpleQueue|Queue)(\[[^=\n]*\])?\(")
@@ -16,11 +25,17 @@ UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20}
 def test_the_page_has_the_limits_of_the_source() -> None:
     page = {}
     for line in (REPOSITORY / "docs" / "BUFFERS.md").read_text().splitlines():
-        if line.startswith("| ") and not line.startswith("| Buffer |"):
+        if line.startswith("| ") and not line.startswith(("| Buffer |", "| Share |", "| 1/")):
             name, limit, _ = line.strip("| ").split(" | ")
             number, _, unit = limit.partition(" ")
             page[name] = int(number.replace(",", "")) * UNITS[unit]
     assert page == {name: row.limit() for name, row in ROWS.items()}
+
+
+def test_the_page_has_the_shares_of_the_source() -> None:
+    rows = re.findall(r"^\| 1/(\d+) \| (.+)\. \|$", (REPOSITORY / "docs" / "BUFFERS.md").read_text(), re.MULTILINE)
+    page = {name: int(divisor) for divisor, names in rows for name in names.split(". ")}
+    assert page == {UNCONSUMED: 1} | {name: constant(path) for name, path in DIVISORS.items()}
 
 
 def test_every_module_that_creates_a_queue_is_listed() -> None:

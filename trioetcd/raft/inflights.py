@@ -41,6 +41,10 @@ class Inflights:
             self._bytes -= messages.popleft()[1]
             self.full = 0 < self._bytes_max <= self._bytes
 
+    def resize(self, bytes_max: int) -> None:
+        """Change the byte limit, starting with the next message or acknowledgement."""
+        self._bytes_max = bytes_max
+
     def clear(self) -> None:
         self._messages.clear()
         self._bytes = 0

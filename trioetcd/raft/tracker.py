@@ -74,6 +74,11 @@ class Tracker:
     def new_inflights(self) -> Inflights:
         return Inflights(messages_max=self._inflight_messages_max, bytes_max=self._inflight_bytes_max)
 
+    def limit_inflight(self, bytes_max: int) -> None:
+        self._inflight_bytes_max = bytes_max
+        for progress in self.progress.values():
+            progress.inflights.resize(bytes_max)
+
     def switch(self, configuration: Configuration, progress: Mapping[int, Progress]) -> None:
         self.configuration = configuration
         self.progress = dict(sorted(progress.items()))

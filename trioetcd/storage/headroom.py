@@ -10,6 +10,8 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from trioetcd.api.errors import ApiError, Code
+
 FreeBytes = Callable[[], float]
 """Measures how much the process may still grow. A member's is `node.space.memory_quota.MemoryQuota.free_bytes`."""
 
@@ -18,6 +20,14 @@ _GROWTH_BYTES_MIN: Final = 1 << 20
 
 def unlimited() -> float:
     return math.inf
+
+
+def check_fits(free_bytes: FreeBytes, needed_bytes: int, what: str, remedy: str = "raise its memory limit") -> None:
+    """Refuse a response that is built in one piece. `what` completes "too little free memory to"."""
+    if needed_bytes > _GROWTH_BYTES_MIN and needed_bytes > free_bytes():
+        raise ApiError(
+            Code.RESOURCE_EXHAUSTED, f"etcdserver: the member has too little free memory to {what}: {remedy}"
+        )
 
 
 class Headroom:

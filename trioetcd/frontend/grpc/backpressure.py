@@ -16,11 +16,14 @@ from trioetcd.frontend.grpc.output import Output
 from trioetcd.frontend.grpc.status import trailers_only
 from trioetcd.net.http2 import ServerConnection, Stream, StreamOwner
 from trioetcd.scheduling.fairness.flows import CALL_COST
+from trioetcd.util.buffer_memory import BufferMemory
 
 UNREAD_BYTES_MAX: Final = 256 << 20
 """The per-connection limit on output blocked by flow control. Above it, new requests and responses wait."""
 _POSTPONED_BYTES_MAX: Final = 64 << 20
 """The limit on memory used by postponed requests. Further requests are rejected."""
+UNREAD_DIVISOR: Final = 4
+POSTPONED_DIVISOR: Final = 2
 _STREAM_BYTES: Final = 1_000
 """The approximate memory use of a stream, excluding its request and its response."""
 _OUTGOING_BYTES_MAX: Final = 1 << 20
@@ -36,6 +39,7 @@ streams, so without this limit all requests would be buffered almost entirely be
 
 
 class SharedMemory(Protocol):
+    buffers: BufferMemory
     is_memory_short: bool
     """True while all clients together have too much unread output. Only clients with none are served then."""
     keeper: object | None
@@ -71,12 +75,17 @@ class Backpressure:
         if not unread:
             return True
         streams = len(self._connection.streams) - len(self.postponed)  # their responses may be tiny
-        return unread + streams * _STREAM_BYTES <= UNREAD_BYTES_MAX and not self._memory.is_memory_short
+        bytes_max = self._memory.buffers.limit(UNREAD_BYTES_MAX, UNREAD_DIVISOR)
+        return unread + streams * _STREAM_BYTES <= bytes_max and not self._memory.is_memory_short
+
+    @property
+    def _postponed_bytes_max(self) -> int:
+        return self._memory.buffers.limit(_POSTPONED_BYTES_MAX, POSTPONED_DIVISOR)
 
     @property
     def may_read_on(self) -> bool:
         """True if a blocked connection is read for its urgent calls. That must not get the others refused."""
-        return self._output.takes_urgent and self.postponed_bytes < _POSTPONED_BYTES_MAX // 2
+        return self._output.takes_urgent and self.postponed_bytes < self._postponed_bytes_max // 2
 
     def lets_pass(self, stream: Stream) -> bool:
         """Return whether an urgent request may start although the others are postponed."""
@@ -118,7 +127,7 @@ class Backpressure:
 
     def refuses(self, stream: Stream) -> bool:
         """If the postponed requests may not grow, refuse this one and return True. The caller flushes."""
-        if self.postponed_bytes <= _POSTPONED_BYTES_MAX:
+        if self.postponed_bytes <= self._postponed_bytes_max:
             return False
         error = ApiError(Code.RESOURCE_EXHAUSTED, "too many requests with unread responses")
         self._connection.refuse(stream, trailers_only(error))
@@ -218,10 +227,19 @@ class _Ending(StreamOwner):
 class Uploads:
     """Grants flow-control credit to a few large requests at a time."""
 
-    def __init__(self, connection: ServerConnection) -> None:
+    def __init__(self, connection: ServerConnection, buffers: BufferMemory) -> None:
+        self.buffers: Final = buffers
         self._connection = connection
         self._large: dict[Stream, None] = {}  # oldest first
         self.held_bytes = 0  # buffered for all incomplete requests
+
+    def count(self, change_bytes: int) -> None:
+        self.held_bytes += change_bytes
+        self.buffers.count_upload(change_bytes)
+
+    @property
+    def fit_memory(self) -> bool:
+        return self.buffers.admits_uploads(self.held_bytes)
 
     def request_more(self, stream: Stream, *, is_large: bool) -> None:
         if is_large:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import Final
 
-from trioetcd.api.errors import ApiError, Code
+from trioetcd.api.errors import ApiError, Code, ErrorKind
 from trioetcd.frontend.grpc.framing import PREFIX_BYTES, MessageReader, Packed
 from trioetcd.frontend.grpc.session import GrpcSession, Method
 from trioetcd.frontend.grpc.status import internal
@@ -65,6 +65,8 @@ class _PartialRequest(StreamOwner):
             self._hold(reader.held_bytes + sum(len(message.data) for message in self._messages))
             if session.uploads.held_bytes > _PARTIAL_BYTES_MAX:
                 raise ApiError(Code.RESOURCE_EXHAUSTED, f"incomplete requests exceed {_PARTIAL_BYTES_MAX} bytes")
+            if not ended and not session.uploads.fit_memory:
+                raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS)
             message = reader.unpack(self._messages[0]) if ended else None
         except ApiError as error:
             self.abandon()
@@ -85,5 +87,5 @@ class _PartialRequest(StreamOwner):
         self._session.uploads.remove(self._stream)
 
     def _hold(self, size: int) -> None:
-        self._session.uploads.held_bytes += size - self._held_bytes
+        self._session.uploads.count(size - self._held_bytes)
         self._held_bytes = size

@@ -16,12 +16,14 @@ from trioetcd.net.http2 import HeaderBlockCache
 from trioetcd.net.http2.frames import STREAM_MAX
 from trioetcd.node.calls import CallContext
 from trioetcd.scheduling import routine
+from trioetcd.util.buffer_memory import BufferMemory
 
 _TICK_SECONDS: Final = 0.25
 _TICKS_PER_ITERATION: Final = 100
 """Connections checked per event loop iteration (about 0.1 ms of work)."""
 ALL_UNREAD_BYTES_MAX: Final = 1 << 30
 """The limit on unread output across all clients. It is checked once per tick, so it can be exceeded briefly."""
+ALL_UNREAD_DIVISOR: Final = 2
 
 
 class GrpcServer:
@@ -34,6 +36,7 @@ class GrpcServer:
         keepalive: Keepalive | None = None,
         streams_max: int | None = None,
         report_error: Callable[[Exception], None] = lambda _: None,
+        buffers: BufferMemory | None = None,
     ) -> None:
         """`streams_max` limits concurrent streams per connection. None means no limit.
 
@@ -43,7 +46,7 @@ class GrpcServer:
         self._keepalive = keepalive or Keepalive()
         self._streams_max = STREAM_MAX if streams_max is None else min(streams_max, STREAM_MAX)
         self._heads = HeaderBlockCache(varying=TIMEOUT)
-        self._sessions = Sessions(report_error)
+        self._sessions = Sessions(report_error, buffers or BufferMemory())
 
     def make_session(self, stream: trio.abc.Stream, caller: CallContext, make_http1: MakeSession) -> GrpcSession:
         """Create the session for a new connection.
@@ -78,7 +81,7 @@ class GrpcServer:
         """This has its own frame, because a loop variable of `run` would keep a closed connection alive."""
         sessions = self._sessions
         unread_bytes = sum(one.backpressure.unread_bytes for one in sessions.busy)
-        sessions.is_memory_short = unread_bytes > ALL_UNREAD_BYTES_MAX
+        sessions.is_memory_short = unread_bytes > sessions.buffers.limit(ALL_UNREAD_BYTES_MAX, ALL_UNREAD_DIVISOR)
         for number, session in enumerate(sessions.due(trio.current_time()), start=1):
             if session in sessions:  # it may have closed during a checkpoint
                 session.tick(trio.current_time())

@@ -64,7 +64,7 @@ class UnaryMethod(MessageMethod):
             session.refuse(stream, _undecodable(error))
             return
         if isinstance(message, Unfinished):
-            serve = partial(self._decode_and_call, message.slices, len(data), context)
+            serve = partial(self._decode_and_call, message.slices, len(data), context, session)
             _start_task(self.rpc, session, stream, serve, context.flow)
             return
         size = len(data)
@@ -76,10 +76,11 @@ class UnaryMethod(MessageMethod):
             session.inline_calls.count += 1
 
     async def _decode_and_call(
-        self, slices: Slices[object], size: int, context: CallContext, timeout: float | None
+        self, slices: Slices[object], size: int, context: CallContext, session: GrpcSession, timeout: float | None
     ) -> object:
         try:
-            message = await decode_large(slices)
+            with session.uploads.buffers.decoding(size):
+                message = await decode_large(slices)
         except ProtoError as error:
             raise _undecodable(error) from error
         self.rpc.calls.received_bytes += size

@@ -7,7 +7,7 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
-from trioetcd.api.errors import HTTP_STATUS, ApiError, Code
+from trioetcd.api.errors import HTTP_STATUS, ApiError, Code, ErrorKind
 from trioetcd.api.json_codec import JsonError, decode, decode_in_slices, decode_unsliced, encode, encode_unary_error
 from trioetcd.api.json_codec.scanner import LONG_BYTES
 from trioetcd.api.large_responses import is_sliced, json_slices
@@ -20,7 +20,7 @@ from trioetcd.frontend.member import Services
 from trioetcd.frontend.metadata import TRACEPARENT, call_context, checked_timeout, with_trace
 from trioetcd.frontend.unary_calls import UnaryCall, UnaryRpc
 from trioetcd.metrics import RpcCalls
-from trioetcd.net.http11 import BadBody, BodyTooLarge, Headers, Request, ServerConnection
+from trioetcd.net.http11 import BadBody, BodyDiscarded, BodyTooLarge, Headers, Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.scheduling.fairness.flows import Client
 from trioetcd.scheduling.slicing.runner import next_slice
@@ -95,11 +95,19 @@ class UnaryHandler:
         timeout = checked_timeout(headers)
         body = request.body
         if body is None:
-            body = await connection.read_body(self._body_bytes_max)
-        message = await self._decode(body)
-        self._calls.received_bytes += len(body)
+            try:
+                body = await connection.read_body(self._body_bytes_max)
+            except BodyDiscarded as error:
+                if error.size > 2 * self._message_bytes_max:  # it might not fit into an idle member either
+                    raise message_too_large(error.size, self._max_request_bytes) from error
+                raise ApiError.of(ErrorKind.REQUEST_TOO_MANY_REQUESTS) from error
+        size_bytes = len(body)
+        with connection.limits.buffers.decoding(size_bytes):
+            message = await self._decode(body)
+        del body  # the call may wait for a disk
+        self._calls.received_bytes += size_bytes
         context = with_trace(call_context(headers, anonymous), headers.get(TRACEPARENT))
-        return await self.rpc.call(message, context, timeout, size_bytes=len(body))
+        return await self.rpc.call(message, context, timeout, size_bytes=size_bytes)
 
     async def _respond(self, connection: ServerConnection, request: Request, response: object, client: Client) -> None:
         head = self.head.prepared(request.headers)

@@ -169,7 +169,7 @@ class KeysHandler:
                 size = len(first) + len(second)
                 while (chunk := await next_slice(slices)) is not None:
                     size += len(chunk)
-                await connection.respond_prepared(head, bytes(size))  # only the length is sent
+                await connection.respond_with_length(head, size)
                 return
             await connection.start_finite_stream(head)
             chunk = first + second

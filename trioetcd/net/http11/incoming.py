@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from typing import Final
+
 import trio
 
-from trioetcd.net.http11.messages import RECEIVE_BYTES, BadBody, BadRequest, BodyTooLarge, ClientGone, Limits, Request
+from trioetcd.net.http11.messages import (
+    RECEIVE_BYTES,
+    BadBody,
+    BadRequest,
+    BodyDiscarded,
+    BodyTooLarge,
+    ClientGone,
+    Limits,
+    Request,
+)
 from trioetcd.net.http11.request_reader import RequestReader
 from trioetcd.net.sockets import InlineReceiver, InlineStream
+from trioetcd.util.buffer_memory import BufferMemory
 from trioetcd.util.stored_errors import detached
+
+_PART_BYTES_MIN: Final = 4096  # a slow upload must not cost an object for every few bytes
 
 
 class Incoming:
@@ -84,26 +99,29 @@ class Incoming:
         return request.take_parts()
 
     async def read_body(self, request: Request, *, max_bytes: int) -> bytes:
-        """Read the entire body, enforcing the size limit and the minimum transfer rate."""
-        body = bytearray(request.take_parts())
-        size = len(body)
+        """Read the entire body, enforcing the size limit, the memory limit and the minimum transfer rate."""
         limits = self._limits
+        body = _Body(limits.buffers)
+        body.add(request.take_parts())
+        size = body.size
         start = trio.current_time()
-        with trio.CancelScope() as scope:
+        with closing(body), trio.CancelScope() as scope:
             while not request.complete:
                 scope.deadline = start + limits.head_seconds + size / limits.body_bytes_per_second_min
                 before = self._received_bytes
                 if not await self._receive_body(request):
                     raise BadBody("unexpected EOF")
                 size += self._received_bytes - before
-                body += request.take_parts()
-                if len(body) > max_bytes:
+                body.add(request.take_parts())
+                if body.size > max_bytes:
                     raise BodyTooLarge(size=size, limit=max_bytes)
         if scope.cancelled_caught:
             raise BadRequest(408, f"the upload was slower than {limits.body_bytes_per_second_min} bytes per second")
-        if len(body) > max_bytes:
-            raise BodyTooLarge(size=len(body), limit=max_bytes)
-        return bytes(body)
+        if body.size > max_bytes:
+            raise BodyTooLarge(size=body.size, limit=max_bytes)
+        if body.parts is None:
+            raise BodyDiscarded(body.size)
+        return b"".join(body.parts)
 
     async def skip_body(self, request: Request) -> bool:
         """Discard the rest of the body. Return False if it is too large or truncated. Raises BadBody."""
@@ -129,6 +147,31 @@ class Incoming:
     def _raise_error(self) -> None:
         if self.reader.error is not None:
             raise detached(self.reader.error)
+
+
+class _Body:
+    """Gathers a body while it fits into the memory. The rest is still read, or the client could miss the response."""
+
+    def __init__(self, buffers: BufferMemory) -> None:
+        self._buffers = buffers
+        self.parts: list[bytes] | None = []  # one growing buffer for each connection would fragment the heap
+        self.size = 0
+
+    def add(self, part: bytes) -> None:
+        self.size += len(part)
+        if self.parts is not None:
+            if self.parts and len(self.parts[-1]) < _PART_BYTES_MIN:
+                self.parts[-1] += part
+            else:
+                self.parts.append(part)
+            self._buffers.count_upload(len(part))
+            if not self._buffers.admits_uploads(self.size):
+                self.close()
+                self.parts = None
+
+    def close(self) -> None:
+        if self.parts is not None:
+            self._buffers.count_upload(-self.size)
 
 
 class _DisconnectWatcher:

@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Sequence
 from http import HTTPStatus
 from typing import Final, NamedTuple, Protocol
 
+from trioetcd.util.buffer_memory import BufferMemory
+
 HeaderList = Sequence[tuple[bytes, bytes]]
 Headers = dict[bytes, bytes]
 """Headers by lowercase name. Repeated headers are joined with `, ` (RFC 9110 section 5.3)."""
@@ -24,6 +26,7 @@ class Limits(NamedTuple):
     idle_seconds: float = 300.0  # between requests
     body_bytes_per_second_min: int = 1_024  # slower uploads are rejected
     unread_bytes_max: int = 262_144  # a larger unread body closes the connection
+    buffers: BufferMemory = BufferMemory()  # limits the bodies that all connections are receiving
 
 
 class HttpError(Exception):
@@ -43,6 +46,14 @@ class BadRequest(HttpError):
         self.text = f"{status} {phrase}: {reason}" if reason else f"{status} {phrase}"
         self.body = self.text if body is None else body
         super().__init__(self.text)
+
+
+class BodyDiscarded(BadRequest):
+    """A body of `size` bytes did not fit into the memory. It has been read, so the connection can be reused."""
+
+    def __init__(self, size: int) -> None:
+        super().__init__(429)
+        self.size = size
 
 
 class NotHttp(HttpError):

@@ -272,6 +272,12 @@ class ServerConnection:
         self._end_request()
         await self._outgoing.send_last(data)
 
+    async def respond_with_length(self, head: bytes, size: int) -> None:
+        """Respond to a HEAD request, without building the body."""
+        data = self._encode(head, b"").replace(b"\nContent-Length: 0\r", b"\nContent-Length: %d\r" % size)
+        self._end_request()
+        await self._outgoing.send_last(data)
+
     def _end_request(self) -> None:
         if self._current_request().complete:
             self._state, self._request = TRANSITIONS[self._state]["respond"], None

@@ -14,10 +14,13 @@ from typing import Final
 import trio
 
 from trioetcd.log import Logger, Throttle
+from trioetcd.util.buffer_memory import BufferMemory
 
 IDLE_SECONDS_MIN: Final = 0.25
 """Long enough for a new client to send its request, and well below the one second that a kubelet's probe waits."""
 
+_CONNECTION_BYTES: Final = 24 << 10
+_CONNECTIONS_MIN: Final = 1024  # whatever the memory limit
 _CHECKS_MAX: Final = 256
 _PAUSE_SECONDS: Final = 0.01
 """The pause after `_CHECKS_MAX` connections were found to be in use."""
@@ -43,11 +46,14 @@ class Slot:
 
 
 class ConnectionLimit:
-    """Hands out at most `connections_max` slots. `listener` names the listener in the log."""
+    """Hands out at most `connections_max` slots. Little memory lowers that. `listener` is for the log."""
 
-    def __init__(self, connections_max: int, *, listener: str, log: Logger) -> None:
+    def __init__(
+        self, connections_max: int, *, listener: str, log: Logger, buffers: BufferMemory | None = None
+    ) -> None:
+        self._buffers = buffers or BufferMemory()
         self._connections_max = connections_max
-        self._log = log.bind(listener=listener, limit=connections_max)
+        self._log = log.bind(listener=listener)
         self._throttle = Throttle(interval_seconds=_LOG_SECONDS, clock=trio.current_time)
         self._released = trio.lowlevel.ParkingLot()
         self.slots: Final[OrderedDict[Slot, None]] = OrderedDict()  # in order of `checked_at`
@@ -67,9 +73,13 @@ class ConnectionLimit:
         del self.slots[slot]
         self._released.unpark()
 
+    @property
+    def _limit(self) -> int:
+        return int(min(self._connections_max, max(self._buffers.kept_bytes_max / _CONNECTION_BYTES, _CONNECTIONS_MIN)))
+
     async def _make_room(self) -> None:
         started_at = trio.current_time()
-        while len(self.slots) >= self._connections_max:
+        while len(self.slots) >= self._limit:
             if (idle := self._find_idle()) is not None:
                 self._warn("reached the connection limit; closing the connection that was idle the longest")
                 idle.close()
@@ -92,4 +102,5 @@ class ConnectionLimit:
 
     def _warn(self, message: str) -> None:
         if (held_back := self._throttle.admit(message)) is not None:
-            self._log.warning(message, held_back=held_back)
+            cause = {"cause": "the memory limit"} if self._limit < self._connections_max else {}
+            self._log.warning(message, limit=self._limit, held_back=held_back, **cause)

@@ -15,6 +15,7 @@ from trioetcd.node.auth.simple import KeptTokens
 from trioetcd.storage.auth.access import AuthInfo
 from trioetcd.storage.auth.changes import TokenStore
 from trioetcd.storage.auth.store import NoTokenStore
+from trioetcd.util.buffer_memory import BufferMemory
 
 
 class TokenProvider(TokenStore, Protocol):
@@ -71,6 +72,7 @@ def make_tokens(
     clock: Callable[[], float],
     wall_seconds: Callable[[], float],
     read_file: Callable[[Path], bytes],
+    buffers: BufferMemory | None = None,
 ) -> TokenProvider:
     """Create the provider that `--auth-token` selects. Raises `StartRefused` if a key is unreadable or invalid.
 
@@ -83,6 +85,7 @@ def make_tokens(
             clock=clock,
             ttl_seconds=config.auth_token_ttl_seconds,
             is_replaying=is_replaying,
+            buffers=buffers,
         )
     if isinstance(kind, JwtTokens):
         from trioetcd.node.auth.jwt import SignedTokens  # noqa: PLC0415 # slow to import and rarely used

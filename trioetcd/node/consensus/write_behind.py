@@ -20,12 +20,14 @@ from trioetcd.node.environment import RunBlocking
 from trioetcd.scheduling.waiters import Signal
 from trioetcd.storage.engine.buffered import Flusher, WriteSlices
 from trioetcd.storage.machine import StateMachine
+from trioetcd.util.buffer_memory import BufferMemory
 
 FLUSH_SECONDS: Final = 0.1
 FLUSH_BYTES: Final = 1 << 20
 """A flush starts when a change has waited that long (etcd's batch interval) or the buffer has reached this size."""
 
 BUFFER_BYTES_MAX: Final = 16 << 20
+BUFFER_DIVISOR: Final = 16
 
 PENDING_MAX: Final = 200
 """The limit on unfinished large deletions. Every key lookup checks all of them."""
@@ -48,7 +50,9 @@ class WriteBehind(Flusher):
         clock: Callable[[], float],
         observe: Callable[[float], None],
         while_full: Callable[[], AbstractContextManager[None]] = nullcontext,
+        buffers: BufferMemory | None = None,
     ) -> None:
+        self._buffers = buffers or BufferMemory()
         self._machine = machine
         self._run_blocking = run_blocking
         self._clock = clock
@@ -60,6 +64,7 @@ class WriteBehind(Flusher):
         self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
         self._held_bytes_max = HELD_BYTES_MAX
+        self._buffer_bytes_max = BUFFER_BYTES_MAX
 
     def follow_budget(self, budget_bytes: int) -> None:
         self._held_bytes_max = min(HELD_BYTES_MAX, max(budget_bytes, BUFFER_BYTES_MAX))
@@ -92,7 +97,7 @@ class WriteBehind(Flusher):
     def _has_capacity(self) -> bool:
         machine = self._machine
         if not machine.is_behind:
-            return machine.engine.weight < BUFFER_BYTES_MAX
+            return machine.engine.weight < self._buffer_bytes_max
         return machine.held_bytes < self._held_bytes_max and len(machine.store.pending_deletions) < PENDING_MAX
 
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
@@ -116,6 +121,7 @@ class WriteBehind(Flusher):
         task_status.started()
         while True:
             await self._has_work.wait()
+            self._buffer_bytes_max = self._buffers.limit(BUFFER_BYTES_MAX, BUFFER_DIVISOR)
             with trio.move_on_after(FLUSH_SECONDS):
                 while not (self._waiting or machine.is_behind or machine.engine.weight >= FLUSH_BYTES):
                     await self._may_be_due.wait()

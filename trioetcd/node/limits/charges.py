@@ -77,9 +77,9 @@ class NoLimiter(CallLimiter):
 
 
 @contextmanager
-def until_blocked(client: Client) -> Iterator[None]:
-    """Cancel the block and raise `Refused` if the client becomes blocked."""
-    with trio.CancelScope() as scope, client.streaming(OpenStream(scope.cancel)):
+def until_blocked(client: Client, size_bytes: int = 0) -> Iterator[None]:
+    """Cancel the block and raise `Refused` if the client becomes blocked, or the call does not fit into the memory."""
+    with trio.CancelScope() as scope, client.streaming(OpenStream(scope.cancel, size_bytes=size_bytes)):
         yield
     if scope.cancelled_caught:
         raise Refused

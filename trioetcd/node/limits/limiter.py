@@ -46,6 +46,7 @@ PAUSE_SECONDS: Final = 0.5
 """The delay of a repeated refusal, unless that is more than half of the call's time."""
 PAUSED_BYTES_MAX: Final = 32 << 20
 """Further refusals are immediate while the delayed calls hold this much."""
+PAUSED_DIVISOR: Final = 8
 _CALL_BYTES: Final = 8192  # for the task and its frames
 _OPERATION_BYTES: Final = 256  # for a decoded operation of a transaction
 _WRITES: Final = frozenset(
@@ -63,7 +64,7 @@ class Limiter(CallLimiter):
         self._machine = authenticator.machine
         self._paused_bytes = 0
         self._releases = Releases(authenticator)
-        self.waiting: Final = WaitingCalls()
+        self.waiting: Final = WaitingCalls(clients.buffers)
 
     def charge(self, name: str, context: CallContext, size_bytes: int, /, *, is_assigned: bool = False) -> Client:
         """`is_assigned` is for the v2 API, which has its own users and has called `Clients.assign`."""
@@ -163,7 +164,7 @@ class Limiter(CallLimiter):
         if allowance is None:  # the limit was lifted while calls waited
             return Refused()
         allowance.totals.refusals += 1
-        is_paused = is_repeated and self._paused_bytes < PAUSED_BYTES_MAX
+        is_paused = is_repeated and self._may_pause
         pause = partial(self._pause, size_bytes + _CALL_BYTES) if is_paused and size_bytes is not None else None
         # An expired token counts against its address. Its user logs in again only if the error says so.
         has_invalid_token = context.token is not None and self._machine.auth.enabled and not client.is_user
@@ -172,8 +173,12 @@ class Limiter(CallLimiter):
             return Refused(pause, ErrorKind.INVALID_AUTH_TOKEN)
         return Refused(pause)
 
+    @property
+    def _may_pause(self) -> bool:
+        return self._paused_bytes < self.clients.buffers.limit(PAUSED_BYTES_MAX, PAUSED_DIVISOR)
+
     async def _pause(self, size_bytes: int) -> None:
-        if self._paused_bytes >= PAUSED_BYTES_MAX:
+        if not self._may_pause:
             return
         self._paused_bytes += size_bytes
         try:

@@ -35,6 +35,8 @@ class Releases:
 
     def claim(self, request: object, context: CallContext) -> bool:
         """Return True if the request is a permitted release, and not a repeat of a recent one."""
+        if self._machine.store.is_released:
+            return False
         op, target = self._effect_of(request)
         if target is None:
             return False

@@ -12,10 +12,13 @@ import trio
 from trioetcd.api.errors import ApiError
 from trioetcd.scheduling.slicing.runner import run_slices
 from trioetcd.storage.engine import EngineClosed
+from trioetcd.storage.headroom import check_fits
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import HashKv, RevisionUnwritten, hash_in_slices
 
 _POLL_SECONDS: Final = 0.02
+_PACKED_LEASE_BYTES: Final = 160
+_PACKED_COPIES: Final = 4
 
 
 async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool = False) -> HashKv:
@@ -43,6 +46,8 @@ async def hash_state(machine: StateMachine) -> int:
     Members at the same applied index get the same result. etcd's hash, in contrast, also covers member-local data.
     """
     while True:
+        needed_bytes = _PACKED_COPIES * machine.auth.memory_bytes + _PACKED_LEASE_BYTES * len(machine.leases)
+        check_fits(machine.store.free_bytes, needed_bytes, "hash its leases and accounts", "use HashKV")
         rest, revision = machine.pack_without_keys(), machine.store.revision
         try:
             keys = await hash_keys(machine, revision)

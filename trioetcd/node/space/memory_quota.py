@@ -21,6 +21,7 @@ from typing import Final
 
 from trioetcd.node.environment import ProcessMemory
 from trioetcd.storage.machine import StateMachine
+from trioetcd.util.buffer_memory import BufferMemory
 
 BASE_BYTES: Final = 104 << 20
 """The interpreter and LevelDB's buffers. With the memory budget, these are a member's fixed costs."""
@@ -30,8 +31,11 @@ SPARE_BYTES: Final = 16 << 20
 """Stays free for LevelDB's second write buffer, which a deletion fills."""
 STEP_BYTES: Final = 1 << 20
 """The process is measured whenever the data has grown or shrunk by this much."""
+BUFFER_BYTES_MIN: Final = 16 << 20
 _LIMIT_PER_MARGIN: Final = 16  # the margin covers errors of the estimate, and the writes that precede the alarm
 _DATA_PER_MARGIN: Final = 8
+_LIMIT_PER_UNCHARGED: Final = 32  # so much of the margin is for watchers and streams, which a full member still serves
+_KEPT_SHARE: Final = 2 / 3  # of the quota that the data leaves, so that watchers alone never stop writes
 
 
 class MemoryQuota:
@@ -41,9 +45,18 @@ class MemoryQuota:
         limit_bytes: the memory limit, or None if it is unknown.
         quota_bytes: how much may be charged, which is infinite without a limit.
         budget_bytes: the part of `--memory-budget-bytes` that the data leaves.
+        buffers: gets half of the margin, and the part of the quota that neither the data nor the budget takes.
     """
 
-    def __init__(self, *, machine: StateMachine, budget_bytes: int, read_used: Callable[[], int | None]) -> None:
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        budget_bytes: int,
+        read_used: Callable[[], int | None],
+        buffers: BufferMemory | None = None,
+    ) -> None:
+        self.buffers: Final = buffers or BufferMemory()
         self.limit_bytes: int | None = None
         self.quota_bytes = self._planned_bytes = self._reachable_bytes = math.inf
         self.budget_bytes = self._budget_bytes_max = budget_bytes
@@ -51,6 +64,7 @@ class MemoryQuota:
         self._read_used = read_used
         self._charges: list[Callable[[], int]] = []
         self._followers: list[Callable[[int], None]] = []
+        self._kept_bytes = 0  # the charge for watchers and streams, at the last update
         self._step_charged_bytes = self._step_used_bytes = 0  # at the last step
 
     def add_charge(self, estimate: Callable[[], int]) -> None:
@@ -73,6 +87,7 @@ class MemoryQuota:
         store = machine.store
         index = store.index.footprint
         size_bytes = index.live_bytes + index.history_bytes + store.heads.size_bytes + machine.leases.memory_bytes
+        size_bytes += machine.v2.tree.memory_bytes + machine.auth.memory_bytes + self._kept_bytes
         for estimate in self._charges:
             size_bytes += estimate()
         return size_bytes
@@ -106,7 +121,10 @@ class MemoryQuota:
 
     def update(self, memory: ProcessMemory) -> None:
         """Fit the quota and the budget to a measurement."""
-        (limit_bytes, used_bytes), charged_bytes = memory, self.charged_bytes()
+        limit_bytes, used_bytes = memory
+        uncharged_bytes = max((limit_bytes or 0) // _LIMIT_PER_UNCHARGED, BUFFER_BYTES_MIN // 2)
+        self._kept_bytes = max(self.buffers.kept_bytes - uncharged_bytes, 0)
+        charged_bytes = self.charged_bytes()
         is_growing = self._take_step(charged_bytes, used_bytes)
         if limit_bytes is None:
             self._planned_bytes = self._reachable_bytes = math.inf
@@ -121,6 +139,10 @@ class MemoryQuota:
                 self._reachable_bytes = reachable if is_growing else max(reachable, self._reachable_bytes)
         self.quota_bytes = min(self._planned_bytes, self._reachable_bytes)
         budget_bytes = int(min(max(self.quota_bytes - charged_bytes, BUDGET_BYTES_MIN), self._budget_bytes_max))
+        unused_bytes = max(self.quota_bytes - charged_bytes - budget_bytes, 0)
+        self.buffers.size_bytes = max(unused_bytes + uncharged_bytes, BUFFER_BYTES_MIN)
+        left_bytes = max(self.quota_bytes - charged_bytes + self._kept_bytes, 0)
+        self.buffers.kept_bytes_max = uncharged_bytes + _KEPT_SHARE * left_bytes
         if (limit_bytes, budget_bytes) != (self.limit_bytes, self.budget_bytes):
             self.limit_bytes, self.budget_bytes = limit_bytes, budget_bytes
             for resize in self._followers:
@@ -138,8 +160,16 @@ class MemoryQuota:
         """Describe the usage, with the remedies that work during the alarm."""
         where = " on this standby's source" if self._machine.standby.active else ""
         restart = ", or restart this member, whose process uses more than its data needs" if self.is_lowered else ""
+        machine = self._machine
+        sizes = {
+            "v2 keys": machine.v2.tree.memory_bytes,
+            "users and roles": machine.auth.memory_bytes,
+            "watchers and streams": self._kept_bytes,
+        }
+        others = ", ".join(f"{size} bytes of {name}" for name, size in sizes.items() if size >= STEP_BYTES)
         return (
-            f"keys, history and leases take {self.percent}% of this member's memory quota of {self.quota_bytes} bytes, "
+            f"keys, history and leases{others and f', with {others},'} take {self.percent}% "
+            f"of this member's memory quota of {self.quota_bytes} bytes, "
             f"and writes are refused at 100%: run `trioetcd compaction REVISION`{where}, which frees up to "
             f"{self._machine.store.index.footprint.history_bytes} bytes, or first delete keys or revoke leases, or "
             f"raise the memory limit{restart}"

@@ -12,6 +12,7 @@ import trio
 from trioetcd.scheduling.fairness.flows import Client, Flow
 from trioetcd.scheduling.fairness.limits import LOCAL, Allowance, Entry, Limits, Totals
 from trioetcd.scheduling.fairness.turns import Turns
+from trioetcd.util.buffer_memory import BufferMemory
 
 DISCONNECTED_MAX: Final = 1024
 """Clients that are remembered without a connection, so that reconnecting resets neither counts nor allowances."""
@@ -25,7 +26,10 @@ class Clients:
     A client stays in the table while anything refers to it, so a name never has two `Client` objects.
     """
 
-    def __init__(self, *, outbox: AbstractContextManager[None] | None = None) -> None:
+    def __init__(
+        self, *, outbox: AbstractContextManager[None] | None = None, buffers: BufferMemory | None = None
+    ) -> None:
+        self.buffers: Final = buffers or BufferMemory()
         self.turns: Final = Turns(outbox=outbox)
         self.totals: dict[tuple[str, str], Totals] = {}  # by the kind and name of each entry
         self.limits_error: str | None = None  # None without a limits file, and empty while that file is valid
@@ -84,7 +88,7 @@ class Clients:
     def _find(self, name: str, *, is_user: bool) -> Client:
         client = self._clients.get((name, is_user))
         if client is None:
-            client = self._clients[name, is_user] = Client(name, is_user=is_user)
+            client = self._clients[name, is_user] = Client(name, is_user=is_user, buffers=self.buffers)
             self._update_allowance(client)
         return client
 

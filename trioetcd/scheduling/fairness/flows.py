@@ -12,6 +12,7 @@ from typing import Final, Protocol
 import trio
 
 from trioetcd.scheduling.fairness.limits import Allowance
+from trioetcd.util.buffer_memory import BufferMemory
 
 # The unit of cost is one key that is read, about 3 microseconds.
 STEP_COST: Final = 8
@@ -24,18 +25,24 @@ TASK_COST: Final = 32
 BUDGET: Final = 1024
 """What a client may spend in one event loop iteration. Beside that much, an iteration's own cost is negligible."""
 
+STREAM_BYTES: Final = 32 << 10
+"""The memory of an open stream: its tasks, its queues, and over HTTP/1.1 its connection."""
+
 
 @dataclass(frozen=True, eq=False, slots=True)
 class OpenStream:
     """A call that lasts until it is ended: a stream, or a wait for a lock, an election or a v2 event."""
 
     end: Callable[[], None]
+    is_urgent: bool = False
+    size_bytes: int = 0  # of a request that it keeps
 
 
 class Client:
     """A user or an IP address. Its counts are totals since it entered the table (`clients.py`)."""
 
-    def __init__(self, name: str, *, is_user: bool = False) -> None:
+    def __init__(self, name: str, *, is_user: bool = False, buffers: BufferMemory | None = None) -> None:
+        self._buffers = buffers or BufferMemory()
         self.name: Final = name
         self.is_user: Final = is_user
         self.spent = 0  # above the budget in debt, and below zero with credit; reduced only by `Turns`
@@ -60,14 +67,17 @@ class Client:
 
     @contextmanager
     def streaming(self, stream: OpenStream) -> Iterator[None]:
-        """During the block, end the stream if this client is blocked."""
+        """During the block, end the stream if this client is blocked. It ends immediately if memory is short."""
+        fits = self._buffers.admits_kept(is_urgent=stream.is_urgent)
         self.streams[stream] = None
+        self._buffers.kept_bytes += STREAM_BYTES + stream.size_bytes
         try:
-            if self.is_blocked:
+            if self.is_blocked or not fits:
                 stream.end()
             yield
         finally:
             del self.streams[stream]
+            self._buffers.kept_bytes -= STREAM_BYTES + stream.size_bytes
 
 
 class Scheduler(Protocol):

@@ -23,6 +23,15 @@ from trioetcd.storage.writes import PendingWrites
 FIRST_REVISION: Final = 1
 """The revision of a new auth store, as in etcd."""
 
+_RECORD_BYTES: Final = 300
+_ITEM_BYTES: Final = 170  # a grant, or one of a user's roles
+
+
+def _memory_of(record: User | Role | None) -> int:
+    if record is None:
+        return 0
+    return _RECORD_BYTES + _ITEM_BYTES * len(record[-1]) + len(encode_record(record))
+
 
 class AuthState:
     """Replicated auth state. All changes go through this class to keep the engine and caches consistent."""
@@ -46,14 +55,17 @@ class AuthState:
         }
         for user in self.users.values():
             self._note_roles(user.name, (), user.roles)
+        self.memory_bytes = sum(map(_memory_of, self.users.values())) + sum(map(_memory_of, self.roles.values()))
 
     def put_user(self, user: User) -> None:
         former = self.users.get(user.name)
         self._note_roles(user.name, () if former is None else former.roles, user.roles)
+        self.memory_bytes += _memory_of(user) - _memory_of(former)
         self.users[user.name] = user
         self._writes.put(user_key(user.name), encode_record(user))
 
     def delete_user(self, name: str) -> None:
+        self.memory_bytes -= _memory_of(self.users[name])
         self._note_roles(name, self.users.pop(name).roles, ())
         self._writes.delete(user_key(name))
 
@@ -72,12 +84,13 @@ class AuthState:
 
     def put_role(self, role: Role) -> None:
         self._forget_permitted(role.name)
+        self.memory_bytes += _memory_of(role) - _memory_of(self.roles.get(role.name))
         self.roles[role.name] = role
         self._writes.put(role_key(role.name), encode_record(role))
 
     def delete_role(self, name: str) -> None:
         self._forget_permitted(name)
-        del self.roles[name]
+        self.memory_bytes -= _memory_of(self.roles.pop(name))
         self._writes.delete(role_key(name))
 
     def _forget_permitted(self, role: str) -> None:

@@ -16,6 +16,8 @@ from trioetcd.storage.writes import PendingWrites
 HISTORY_MAX: Final = 1000
 """The number of past events, across all keys, that a watch can start from. Same as in etcd."""
 
+_KEPT_BYTES_MAX: Final = 2048
+"""A larger event is read from the engine when a watch needs it. No deletion could free the memory of the history."""
 _SECOND: Final = 1_000_000_000
 _ENDS: Final = frozenset({"delete", "expire"})
 
@@ -73,14 +75,14 @@ class History:
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:
         self._writes = writes
         pairs = engine.range(V2_EVENT_PREFIX, prefix_end(V2_EVENT_PREFIX))
-        self._events = deque((_unpack(raw) for _, raw in pairs), HISTORY_MAX)
+        self._events = deque((_kept(_unpack(raw), raw) for _, raw in pairs), HISTORY_MAX)
 
     def add(self, event: Event) -> bytes:
         """Append an event and return its encoded form."""
         packed: bytes = msgpack.packb(event)
         if len(self._events) == HISTORY_MAX:
             self._writes.delete(id_key(V2_EVENT_PREFIX, self._events[0].index))
-        self._events.append(event)
+        self._events.append(_kept(event, packed))
         self._writes.put(id_key(V2_EVENT_PREFIX, event.index), packed)
         return packed
 
@@ -96,8 +98,31 @@ class History:
         if since > newest or not self._events:
             return None
         skipped = max(0, since - self._events[0].index)
-        events = (event for event in islice(self._events, skipped, None) if not event.is_refresh)
-        return next((event for event in events if event.concerns(path, recursive=recursive)), None)
+        for kept in islice(self._events, skipped, None):
+            if not kept.is_refresh and kept.concerns(path[:_KEPT_BYTES_MAX], recursive=recursive):
+                event = self._load(kept.index) if isinstance(kept, _Outline) else kept
+                if event.concerns(path, recursive=recursive):
+                    return event
+        return None
+
+    def _load(self, index: int) -> Event:
+        raw = self._writes.get(id_key(V2_EVENT_PREFIX, index))
+        assert raw is not None, f"v2 event {index} is in the history, but not in the database"
+        return _unpack(raw)
+
+
+class _Outline(Event):
+    """A large event without its values, and with only the start of its key."""
+
+    __slots__ = ()
+
+
+def _kept(event: Event, packed: bytes) -> Event:
+    if len(packed) <= _KEPT_BYTES_MAX:
+        return event
+    key = event.node.key[:_KEPT_BYTES_MAX]
+    previous = event.previous and event.previous._replace(key=key, value=None)
+    return _Outline(event.action, event.node._replace(key=key, value=None), previous, event.is_refresh)
 
 
 def _unpack(raw: bytes) -> Event:

@@ -335,6 +335,10 @@ class V2Store(Component):
         expiry = self.tree.next_expiry
         return self.tree.has_garbage or (expiry is not None and expiry <= now)
 
+    def retire(self) -> None:
+        """Free the nodes of a store that a snapshot replaces. Listings in progress keep theirs."""
+        self.tree.retire()
+
     def take_over(self, before: V2Store) -> None:
         """Adopt the statistics of the store that a snapshot replaced, and cancel its watchers."""
         self.counts = before.counts

@@ -25,6 +25,9 @@ NAMESPACES: Final = (b"0", b"1")
 """Read-only directories that always exist."""
 
 _NODE_OVERHEAD_BYTES: Final = 32
+_FILE_MEMORY_BYTES: Final = 300
+_EXPIRY_MEMORY_BYTES: Final = 250
+_DIRECTORY_MEMORY_BYTES: Final = 600
 _FIRST_NUMBER: Final = 1 + len(NAMESPACES)
 
 
@@ -78,6 +81,12 @@ def _size_of(name: bytes, child: Directory | Stored) -> int:
     return _NODE_OVERHEAD_BYTES + len(name) + (0 if isinstance(child, Directory) else len(child[4]))
 
 
+def _memory_of(name: bytes, child: Directory | Stored) -> int:
+    if isinstance(child, Directory):
+        return _DIRECTORY_MEMORY_BYTES + len(name)
+    return _FILE_MEMORY_BYTES + len(name) + len(child[4]) + (_EXPIRY_MEMORY_BYTES if child[3] else 0)
+
+
 class TreeView:
     """A point-in-time view of the tree. Must be closed after use."""
 
@@ -120,6 +129,7 @@ class Tree:
         self._writes = writes
         self.next_number = next_number or _FIRST_NUMBER
         self.size_bytes = 0  # total size of stored nodes, for the quota
+        self.memory_bytes = 0  # an estimate, for the memory quota
         self._views: set[TreeView] = set()
         self._expiries: SortedDict = SortedDict()  # (expires, number) -> (directory, name)
         self.root = Directory(0, None, b"", 0)
@@ -138,18 +148,27 @@ class Tree:
             parent = directories.get(parent_number)
             if parent is None:
                 self._garbage[0].children[key] = (number, 0, 0, 0, b"")
-                self.size_bytes += _size_of(key, self._garbage[0].children[key])
+                self._count(key, self._garbage[0].children[key], 1)
                 continue
             if value is None:
                 directories[number] = parent.children[name] = Directory(number, parent, name, created, expires)
             else:
                 parent.children[name] = (number, created, modified, expires, value)
-            self.size_bytes += _size_of(name, parent.children[name])
+            self._count(name, parent.children[name], 1)
             if expires:
                 self._expiries[expires, number] = (parent, name)
 
     def view(self) -> TreeView:
         return TreeView(self._views)
+
+    def retire(self) -> None:
+        """Drop all nodes, and break their cycles, which the garbage collector would visit late or never."""
+        directories = [self.root, *self._garbage]
+        self.root, self._garbage, self._expiries = Directory(0, None, b"", 0), [], SortedDict()
+        while directories:
+            directory = directories.pop()
+            directory.parent = None
+            directories += [child for child in directory.children.values() if type(child) is Directory]
 
     # -- changes
 
@@ -202,7 +221,7 @@ class Tree:
             child.parent = None
 
     def _forget(self, name: bytes, child: Directory | Stored) -> None:
-        self.size_bytes -= _size_of(name, child)
+        self._count(name, child, -1)
         if isinstance(child, Directory):
             number, expires = child.number, child.expires
             self._garbage.append(child)
@@ -230,6 +249,10 @@ class Tree:
         """Whether `collect` has records to delete."""
         return any(one.children for one in self._garbage)
 
+    def _count(self, name: bytes, child: Directory | Stored, sign: int) -> None:
+        self.size_bytes += sign * _size_of(name, child)
+        self.memory_bytes += sign * _memory_of(name, child)
+
     def _take_number(self) -> int:
         number = self.next_number
         self.next_number = number + 1
@@ -237,7 +260,9 @@ class Tree:
 
     def _put(self, directory: Directory, name: bytes, child: Directory | Stored) -> None:
         before = directory.children.get(name)
-        self.size_bytes += _size_of(name, child) - (0 if before is None else _size_of(name, before))
+        self._count(name, child, 1)
+        if before is not None:
+            self._count(name, before, -1)
         for view in self._views:
             view.keep(directory, name, before)
         directory.children[name] = child

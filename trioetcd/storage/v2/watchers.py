@@ -18,6 +18,7 @@ WAITING_EVENTS_MAX: Final = 10_000
 """A stream is closed beyond this many unread events. etcd allows 100, but does not apply requests in batches."""
 WAITING_BYTES_MAX: Final = 64 << 20
 """A stream is also closed beyond this size of unread events."""
+WAITING_DIVISOR: Final = 4
 
 
 class Watcher:
@@ -26,7 +27,17 @@ class Watcher:
     Unless `stream` is true, the watcher receives only one event.
     """
 
-    __slots__ = ("events", "is_over", "path", "recursive", "since", "stream", "waiting_bytes", "wake")
+    __slots__ = (
+        "events",
+        "is_over",
+        "path",
+        "recursive",
+        "since",
+        "stream",
+        "waiting_bytes",
+        "waiting_bytes_max",
+        "wake",
+    )
 
     def __init__(self, path: bytes, *, recursive: bool, stream: bool, since: int, wake: Callable[[], None]) -> None:
         self.path = path
@@ -36,6 +47,7 @@ class Watcher:
         self.wake = wake
         self.events: deque[Event] = deque()
         self.waiting_bytes = 0
+        self.waiting_bytes_max = WAITING_BYTES_MAX
         self.is_over = False
 
     def push(self, event: Event) -> None:
@@ -104,7 +116,7 @@ class Watchers:
                 self._deliver(watcher, event)
 
     def _deliver(self, watcher: Watcher, event: Event) -> None:
-        if len(watcher.events) == WAITING_EVENTS_MAX or watcher.waiting_bytes >= WAITING_BYTES_MAX:
+        if len(watcher.events) == WAITING_EVENTS_MAX or watcher.waiting_bytes >= watcher.waiting_bytes_max:
             watcher.is_over = True
         else:
             watcher.push(event)

@@ -1,0 +1,66 @@
+"""Fits the limits of a member's buffers to its memory limit.
+
+Each buffer has a fixed limit, and a divisor that gives its share of the memory that the data leaves. The smaller one
+applies. The shares add up to more than the whole, because buffers rarely fill together. Members differ in them, so
+apply must never depend on one.
+
+Watchers and open streams last, unlike the contents of a buffer, so they have a count and a limit of their own.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+UPLOADS_DIVISOR: Final = 4
+_URGENT_FACTOR: Final = 1.25
+_SMALL_UPLOAD_BYTES: Final = 64 << 10
+
+
+class BufferMemory:
+    """Without a memory limit, every buffer has its fixed limit.
+
+    Attributes:
+        size_bytes: the memory for buffers. `node.space.memory_quota` sets it, and `kept_bytes_max`.
+        kept_bytes: an estimate for the watchers and open streams, which their owners update.
+        refusals: how many of those did not fit.
+    """
+
+    def __init__(self, *, request_bytes_max: int = 0) -> None:
+        self.size_bytes = self.kept_bytes_max = math.inf
+        self.kept_bytes = self.refusals = 0
+        self._upload_bytes = 0
+        self._upload_bytes_min = 4 * request_bytes_max  # a connection gets half, and base64 adds a third
+
+    def limit(self, bytes_max: int, divisor: int) -> int:
+        """Return a buffer's current limit."""
+        return int(min(bytes_max, self.size_bytes / divisor))
+
+    def admits_kept(self, *, is_urgent: bool = False) -> bool:
+        """Return whether another watcher or stream fits. Lease renewals are urgent, and have a reserve."""
+        fits = self.kept_bytes < self.kept_bytes_max * (_URGENT_FACTOR if is_urgent else 1)
+        self.refusals += not fits
+        return fits
+
+    def count_upload(self, change_bytes: int) -> None:
+        """Count the partially received requests of all connections."""
+        self._upload_bytes += change_bytes
+
+    @contextmanager
+    def decoding(self, size_bytes: int) -> Iterator[None]:
+        """Count a complete request likewise, while it waits to be decoded."""
+        self.count_upload(size_bytes)
+        try:
+            yield
+        finally:
+            self.count_upload(-size_bytes)
+
+    def admits_uploads(self, own_bytes: int) -> bool:
+        """Return whether a connection may hold this much of them, which has been counted.
+
+        It may hold as much as is free, so that a stalled connection does not lock the others out.
+        """
+        bytes_max = max(self.size_bytes / UPLOADS_DIVISOR, self._upload_bytes_min)
+        return own_bytes <= max(bytes_max - self._upload_bytes, _SMALL_UPLOAD_BYTES)
