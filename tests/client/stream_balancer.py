@@ -27,6 +27,38 @@ class StreamBalancer:
         return theirs
 
 
+class LeastConnections:
+    """Chooses the member that has the fewest open connections, as nginx does with `least_conn`."""
+
+    def __init__(self, dial_member, members):
+        self._dial_member, self._counts = dial_member, dict.fromkeys(members, 0)
+
+    async def dial(self, _endpoint=None):
+        member = min(self._counts, key=self._counts.get)
+        self._counts[member] = self._counts.pop(member) + 1  # it loses the next tie
+        return _Counted(await self._dial_member(member), self._counts, member)
+
+
+class _Counted(trio.abc.Stream):
+    def __init__(self, stream, counts, member):
+        self._stream, self._counts, self._member = stream, counts, member
+        self._is_open = True
+
+    async def send_all(self, data):
+        await self._stream.send_all(data)
+
+    async def wait_send_all_might_not_block(self):
+        await self._stream.wait_send_all_might_not_block()
+
+    async def receive_some(self, max_bytes=None):
+        return await self._stream.receive_some(max_bytes)
+
+    async def aclose(self):
+        self._counts[self._member] -= self._is_open
+        self._is_open = False
+        await self._stream.aclose()
+
+
 class _Connection:
     def __init__(self, client, dial):
         self._client, self._dial = client, dial

@@ -48,7 +48,7 @@ WORSE = {
     r"json single overload (refused|hangup|limit) pooled open": (
         "Every write times out, which closes its connection. Once the pool is used up, reads need new ones too."
     ),
-    r"json rotate (overload limit calls (open|stale)|relapse ok calls open)": (
+    r"json rotate (overload limit|relapse ok) calls open": (
         "The checks of the watch take some of the balancer's turns, so other calls reach the member at fault."
     ),
     r"json three blackhole ok idle \w+": (

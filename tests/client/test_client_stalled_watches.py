@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.client.fake_cluster import cluster_of
-from tests.client.stream_balancer import StreamBalancer
+from tests.client.stream_balancer import LeastConnections, StreamBalancer
 from tests.proxy.rig import SlowLink
 from trioetcd.api import messages as m
 from trioetcd.client import connect
@@ -29,7 +29,10 @@ class Scene:
         self._nursery = nursery
 
     async def dial(self, _endpoint=None):
-        return await self.etcd.cluster.network.dial("client", self.etcd.endpoints[self.choose()])
+        return await self.dial_member(self.choose())
+
+    async def dial_member(self, member):
+        return await self.etcd.cluster.network.dial("client", self.etcd.endpoints[member])
 
     def connect(self, route, transport):
         options = {"transport": transport, "credentials": self.etcd.credentials, "random": Random(1)}
@@ -162,6 +165,42 @@ async def test_a_healthy_mirror_stays_behind_a_balancer_that_chooses_at_random(a
         for _ in range(120):
             await trio.sleep(1)
             assert (mirror.is_stale, mirror._loads) == (False, 1)
+
+
+@pytest.mark.parametrize(("route", "transport"), [("streams", "grpc"), ("connections", "json")])
+async def test_a_mirror_stays_until_its_member_stalls_behind_a_balancer_that_avoids_busy_members(
+    autojump_clock, route, transport
+):
+    async with scene_of() as scene:
+        scene.dial = LeastConnections(scene.dial_member, range(3)).dial
+        async with scene.connect(route, transport) as client, client.watch("k") as watch, client.mirror("k") as mirror:
+            await trio.sleep(60)
+            assert mirror._loads == 1
+            scene.victim = next(one for one in range(3) if scene.etcd.member(one).id == watch.header.member_id)
+            if scene.victim == scene.leader:
+                await scene.writer.call(m.MoveLeaderRequest(scene.etcd.member((scene.leader + 1) % 3).id))
+            async with scene.etcd.connect((scene.victim + 1) % 3) as scene.writer:
+                await scene.stall()
+            with trio.fail_after(30):
+                assert (await anext(watch)).value == b"new"
+
+
+async def test_a_watch_leaves_each_member_only_once_if_probes_always_go_to_the_other(autojump_clock, transport):
+    async def handle(call):
+        if call.path == "/v3/watch":
+            watches.append(await call.begin())
+            header = m.ResponseHeader(member_id=1 + len(watches) % 2, revision=1)
+            await call.tell(m.WatchResponse(header=header, created=True))
+            await call.wait_disconnect()
+        else:
+            await call.read(m.MemberListRequest)
+            await call.answer(m.MemberListResponse(header=m.ResponseHeader(member_id=2 - len(watches) % 2)))
+
+    watches = []
+    async with cluster_of(handle) as (client, _), client.at("one:2379").watch("k") as watch:
+        with trio.move_on_after(100):
+            await anext(watch)
+    assert len(watches) == 3
 
 
 async def test_a_watch_moves_only_once_if_probes_never_reach_its_member(autojump_clock, transport):

@@ -148,6 +148,7 @@ class JsonPool:
     # -- as the route of watches
 
     is_replaced = False
+    burst_max = 8  # each probe needs a connection
 
     @asynccontextmanager
     async def open_check(self, member_id: int) -> AsyncIterator[Send]:

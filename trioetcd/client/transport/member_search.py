@@ -36,6 +36,8 @@ _SEARCH_SECONDS: Final = 8.0
 """Long enough for an election, and for a member's own timeout of about 7 s."""
 _PROBES_MAX: Final = 32
 """A balancer that chooses among five members at random avoids one of them that often in 1 of 1,200 searches."""
+_MISSES_BEFORE_BURST: Final = 4
+"""A balancer that prefers idle members gives a probe to the member of a watch only while the others are busy too."""
 _PAUSE_SECONDS: Final = 2.5
 _BALANCED_PAUSE_SECONDS: Final = 0.25
 """How long a probe that has not passed delays the next one: normally, and at least when behind a balancer."""
@@ -55,6 +57,11 @@ class Route(Protocol):
     @property
     def is_replaced(self) -> bool:
         """True if calls have left it for a connection that has passed a probe."""
+        ...
+
+    @property
+    def burst_max(self) -> int:
+        """The number of probes that may be sent together."""
         ...
 
     def open_check(self, member_id: int, /) -> AbstractAsyncContextManager[Send]:
@@ -112,14 +119,19 @@ class MemberSearch:
         self._scope.cancel()
 
     async def _send_probes(self, nursery: trio.Nursery) -> None:
-        """Only the oldest and the newest probe stay pending, because each may need a connection."""
-        for _ in range(_PROBES_MAX):
+        """Only the oldest probe and the newest burst stay pending, because each probe may need a connection."""
+        count = 0
+        while count < _PROBES_MAX:
             for scope in [*self._pending.values()][1:]:
                 scope.cancel()
-            passed = trio.Event()
-            nursery.start_soon(self._send_probe, passed)
+            is_avoided = len(self.reached) == count >= _MISSES_BEFORE_BURST
+            size = min(count, self._route.burst_max, _PROBES_MAX - count) if is_avoided else 1
+            burst, count = [trio.Event() for _ in range(size)], count + size
+            for passed in burst:
+                nursery.start_soon(self._send_probe, passed)
             with trio.move_on_after(self._pause_seconds):
-                await passed.wait()
+                for passed in burst:
+                    await passed.wait()
 
     async def _send_probe(self, passed: trio.Event) -> None:
         number = self._sent = self._sent + 1

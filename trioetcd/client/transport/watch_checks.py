@@ -98,7 +98,8 @@ class WatchChecks:
         wanted, started_at = 0 if member_id in self._unreached else member_id or 0, trio.current_time()
         search = MemberSearch(route, wanted, token=self._token, log_in=owner.log_in)
         verdict = await search.run(self._tasks)
-        self._unreached.difference_update(search.reached)
+        if verdict is not Verdict.UNREACHED:  # or watches would circle forever if probes avoid whichever has them
+            self._unreached.difference_update(search.reached)
         streams = [one for one in streams if one in self._watches and one.member_id == member_id]
         if verdict is Verdict.UNKNOWN or not streams:
             return
