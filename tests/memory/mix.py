@@ -27,15 +27,20 @@ from tests.memory.members import describe_usage, equal_members
 _PREFIXES = (b"a/", b"b/", b"c/", b"d/")
 _SHAPES = ((32, 0, 400_000), (32, 100, 200_000), (1000, 0, 50_000), (32, 4096, 20_000), (32, 500_000, 200))
 """The sizes of a key and of a value, and the most keys that one step writes."""
+_INITIAL_KEYS = 22_000  # for each prefix; together three quarters of the quota in 256 MiB
+_WEIGHTS = {"grow": 10, "delete": 2, "grant": 1, "revoke": 1, "read": 3, "watch": 2, "compact": 2, "restart": 1}
+"""The steps of one round, which runs them in a random order. The first round is always completed."""
 _TOLERATED = ("timed out", "leader changed", "no leader", "lease not found")
 
 
 def check_mix(limit_bytes: int, seed: int, seconds: float) -> None:
     print(f"Seed {seed}", flush=True)
     with equal_members(3, limit_bytes) as members, running(*members):
+        for prefix in _PREFIXES:  # a slow host would otherwise never get near the quota
+            write(members[0], puts(prefix, range(_INITIAL_KEYS), key_bytes=1000))
         mix, end = _Mix(members, Random(seed)), time.monotonic() + seconds
         outcomes: Counter[str] = Counter()
-        while time.monotonic() < end:
+        while time.monotonic() < end or outcomes.total() < sum(_WEIGHTS.values()):
             outcomes[outcome := mix.step()] += 1
             exits = [member.exit_code() for member in members]
             assert exits == [None] * len(members), f"a member has exited after {outcome!r}: {exits}"
@@ -50,13 +55,14 @@ def check_mix(limit_bytes: int, seed: int, seconds: float) -> None:
 class _Mix:
     def __init__(self, members: list[Server], random: Random) -> None:
         self._members, self._random = members, random
+        self._round: list[str] = []
         self._leases: list[int] = []
         self._deleted: tuple[bytes, int] | None = None  # the last deletion's prefix and revision
 
     def step(self) -> str:
-        steps = {self.grow: 10, self.delete: 2, self.grant: 1, self.revoke: 1, self.read: 3, self.watch: 2}
-        steps |= {self.compact: 2, self.restart: 1}
-        (step,) = self._random.choices([*steps], [*steps.values()])
+        if not self._round:
+            self._round = self._random.sample([*_WEIGHTS], sum(_WEIGHTS.values()), counts=[*_WEIGHTS.values()])
+        step = getattr(self, self._round.pop())
         try:
             outcome = step(self._random.choice(self._members), self._random.choice(_PREFIXES))
         except ServerError as error:
