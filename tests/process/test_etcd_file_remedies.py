@@ -112,6 +112,8 @@ def test_a_cluster_with_separate_wal_directories_is_imported(tmp_path: Path, cap
     assert not (tmp_path / "minority").exists()
     assert run(*minority, *re.findall("--[a-z-]+", advice)).exit_code == 0
     assert "acknowledged writes may be missing" in capfd.readouterr().err
+    with running(lossy := lone_member("trioetcd", tmp_path / "lossy", extra=[f"--data-dir={tmp_path}/minority"])):
+        assert put(lossy, "b", "2") == 1_000_000_003, "the revision of a lost write may be used again"
 
     names = tuple(f"{name}=" for name in re.findall(r"--[a-z-]+", message.rpartition("` with ")[2]))
     new = [switched(server, "trioetcd") for server in old]
