@@ -115,9 +115,13 @@ def test_documented_commands_repair_and_restore_a_cluster_that_is_secured_as_in_
                 backup.kill()
                 client.lease_revoke(before[0].lease)
                 declined = answer(page, restore_prefix, b"\n", secured.variables("app"))
-                assert (declined.returncode, "20 keys to create." in declined.stdout) == (1, True), declined.stderr
+                assert declined.returncode == 1, declined.stderr
+                assert "19 keys to create; 1 key of ended leases, and omitted without" in declined.stdout
                 assert client.get("", prefix=True).kvs == []
                 assert answer(page, restore_prefix, b"y\n", secured.variables("app")).returncode == 0
+                assert contents(client.get("", prefix=True).kvs) == contents(before[1:20])
+                with_leases = f"{restore_prefix.strip()} --keep-ended-leases"
+                assert answer(page, with_leases, b"y\n", secured.variables("app")).returncode == 0
                 assert contents(client.get("", prefix=True).kvs) == contents(before[:20])
             for process in source:
                 process.kill()
