@@ -317,3 +317,19 @@ def test_a_start_notices_a_lost_table_that_held_no_keys(tmp_path: Path) -> None:
     engine = LevelEngine.open(tmp_path / "db", create=False)
     with closing(engine), pytest.raises(EngineDamage, match="other state do not match"):
         StateMachine.open(engine=engine)
+
+
+@pytest.mark.slow
+def test_the_remaining_keys_can_be_salvaged_as_the_manual_says(store: Store, tmp_path: Path) -> None:
+    copy = shutil.copytree(store.path, tmp_path / "copy")
+    with closing(LevelEngine.open(copy / "member/db", create=False)) as engine:
+        table = write_table(engine, [(first_record_of(store.last_revision + 1), b"lost")])
+        engine.write([])
+        hide_table(table)
+        engine.compact()
+    member = StoppedMember(data_dir=copy, wal_dir=None, filesystem=OsFileSystem(), log=null_logger())
+    with pytest.raises(EngineDamage, match="records of keys instead of"), member.open_state():
+        pass
+    (copy / "member/db/TALLIED").unlink()
+    with member.open_salvaged_state() as (machine, log):
+        assert (machine.store.revision, log.faults) == (store.last_revision, [])
