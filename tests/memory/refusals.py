@@ -26,6 +26,7 @@ from tests.memory.filling import (
 from tests.memory.members import equal_members
 
 _RELEASE_WITHOUT_QUOTA = "1.6.0"
+_CLI = (sys.executable, "-m", "trioetcd")
 _HOST = """
 import signal, sys
 from trioetcd.embed.blocking import embed
@@ -111,7 +112,7 @@ def _replicating(source: Server, standby: Server) -> Iterator[None]:
         revision = call(standby, "/v3/maintenance/status", {}, seconds_max=SECONDS_MAX)["header"]["revision"]
         return int(revision) == revision_of(source) or None
 
-    with subprocess.Popen([*trioetcd_command(), "standby", "follow", *_endpoints(source, standby)]) as replicator:
+    with subprocess.Popen([*_CLI, "standby", "follow", *_endpoints(source, standby)]) as replicator:
         try:
             yield
             wait_for(has_caught_up, "the standby to catch up", seconds_max=2 * SECONDS_MAX, every=1)
@@ -124,7 +125,7 @@ def _endpoints(source: Server, standby: Server) -> list[str]:
 
 
 def _run(*words: str) -> None:
-    subprocess.run([*trioetcd_command(), *words], stdout=subprocess.DEVNULL, timeout=SECONDS_MAX, check=True)
+    subprocess.run([*_CLI, *words], stdout=subprocess.DEVNULL, timeout=SECONDS_MAX, check=True)
 
 
 CASES: dict[str, Callable[[], None]] = {
