@@ -43,7 +43,7 @@ slow = pytest.mark.slow
 
 @pytest.fixture
 def memory(monkeypatch):
-    """A limit of 32 MiB gives buffers and watchers their minimums, as on a full member."""
+    """A limit of 32 MiB leaves buffers and watchers about as little as a full member does."""
     process, environment_of = SimpleNamespace(limit_bytes=32 * MIB, used_bytes=None), MemoryMember._environment
 
     def environment(self):
@@ -114,6 +114,34 @@ async def test_a_burst_of_large_puts_waits_or_is_refused(autojump_clock, memory,
         assert outcomes["served"]
         assert outcomes.keys() == ({"served", "too many requests"} if stalled == "all" else {"served"})
         assert leader.parts.clients.buffers.admits_uploads(8 * MIB), "finished requests are still counted"
+
+
+@slow
+@pytest.mark.parametrize("role", ["leader", "follower"])
+async def test_the_log_is_bounded_while_a_snapshot_is_being_saved(autojump_clock, memory, monkeypatch, role):
+    async with MemoryCluster(3, memory_budget_bytes=MIB) as cluster:
+        leader = await cluster.wait_leader()
+        member = leader if role == "leader" else cluster.others(leader)[0]
+        save, is_synced = member.parts.snapshotter._save, trio.Event()
+
+        async def save_slowly():
+            await is_synced.wait()
+            return await save()
+
+        async def write():
+            for _ in range(30):
+                await leader.client.put("k", bytes(500_000))
+
+        monkeypatch.setattr(member.parts.snapshotter, "_save", save_slowly)
+        await trio.sleep(1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            await trio.sleep(2)
+            share = 1 / 8 if role == "leader" else 1 / 8 + 1 / 4  # a follower also gets the leader's window
+            bytes_max = 2 * MIB + share * member.parts.clients.buffers.size_bytes
+            assert 2 * MIB < member.parts.driver.status().log_bytes < bytes_max < 12 * MIB
+            is_synced.set()
+        await cluster.wait_converged()
 
 
 @slow
