@@ -29,6 +29,7 @@ from trioetcd.node.consensus import snapshotting
 from trioetcd.node.environment import ProcessMemory
 from trioetcd.node.service import maintenance
 from trioetcd.node.space.memory_quota import MemoryQuota
+from trioetcd.production.memory import write_buffer_bytes
 from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.machine import StateMachine
@@ -83,6 +84,11 @@ def test_buffers_and_watchers_get_what_the_data_leaves(limit, data, buffers, kep
     assert ("of watchers and streams" in quota.advise()) == (data < 128)
     quota.update(ProcessMemory(None, None))
     assert (quota.buffers.limit(123, 4), quota.buffers.kept_bytes_max) == (123, math.inf)
+
+
+@pytest.mark.parametrize(("limit", "size"), [(256, 4 * MIB), (512, None), (None, None)])
+def test_leveldb_gets_smaller_write_buffers_under_a_small_limit(limit, size):
+    assert write_buffer_bytes(lambda: ProcessMemory(limit and limit * MIB, None)) == size
 
 
 @slow
