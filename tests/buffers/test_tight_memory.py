@@ -1,6 +1,6 @@
 """A tight memory limit lowers the buffers' limits, and bounds all else that clients make a member keep or build.
 
-`python -m tests memory buffers` runs the same inputs on real members, which the kernel would kill.
+`python -m tests memory full` runs the same inputs on real members, which the kernel would kill.
 """
 
 from __future__ import annotations

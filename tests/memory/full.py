@@ -8,6 +8,7 @@ from itertools import count
 
 from tests.harness.calls import call, status
 from tests.harness.servers import Server, running
+from tests.memory.buffers import FLAGS, LOADS, ON_ONE_MEMBER
 from tests.memory.filling import (
     JOBS,
     SECONDS_MAX,
@@ -40,8 +41,11 @@ def check_capacity(limit_bytes: int) -> None:
 def check_full(limit_bytes: int, names: list[str]) -> None:
     for name in names:
         print(f"-- {name}", flush=True)
-        with equal_members(3, limit_bytes) as members, running(*members):
-            INPUTS[name](members)
+        with equal_members(1 if name in ON_ONE_MEMBER else 3, limit_bytes) as members:
+            for member in members:
+                member.command = [*member.command, *FLAGS.get(name, ())]
+            with running(*members):
+                INPUTS[name](members)
 
 
 def _keys(members: list[Server], key_bytes: int = 32) -> None:
@@ -89,6 +93,7 @@ INPUTS: dict[str, Callable[[list[Server]], None]] = {
     "lease": _lease,
     "history": _history,
     "responses": _responses,
+    **LOADS,
 }
 
 
