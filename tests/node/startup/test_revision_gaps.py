@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -11,9 +12,11 @@ from tests.harness.mistakes import configure, kill_all, restore_member, save_sna
 from tests.node.remedies import join, write_witness
 from trioetcd.api import messages as m
 from trioetcd.client import Compacted, get_op, put_op
+from trioetcd.client.errors import NoSpace
 from trioetcd.config.auto_compaction import RevisionCompaction
+from trioetcd.node.environment import ProcessMemory
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.testing.member import open_client
+from trioetcd.testing.member import MemoryMember, open_client
 
 pytestmark = pytest.mark.parametrize("how", ["restore", "force"])
 
@@ -101,3 +104,30 @@ async def test_a_retention_by_count_ignores_the_skipped_revisions(autojump_clock
         kept = await lose_writes(cluster, how, tmp_path)
         await trio.sleep(310)
         assert cluster.members[0].parts.machine.store.compact_revision == kept + 1 - 5
+
+
+@pytest.mark.slow
+async def test_a_store_that_fills_the_memory_gets_its_gap_and_recovers(autojump_clock, tmp_path, monkeypatch, how):
+    environment_of, memory = MemoryMember._environment, ProcessMemory(2_000_000, None)
+    monkeypatch.setattr(
+        MemoryMember, "_environment", lambda self: replace(environment_of(self), read_memory=lambda: memory)
+    )
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        with pytest.raises(NoSpace):  # noqa: PT012 # the number of writes does not matter
+            for number in range(200):
+                last = (await member.client.put(f"k/{number:010000}", "")).header.revision
+        snapshot = await save_snapshot(member, tmp_path)
+        await kill_all(cluster)
+        if how == "force":
+            configure(member, force_new_cluster=True)
+        else:
+            restore_member(member, snapshot, bump=None)
+        await start_together(member)
+        with pytest.raises(NoSpace):
+            await member.client.put("more", "")
+        deletion = await member.client.delete("k/", prefix=True)
+        assert (deletion.header.revision, deletion.deleted) == (last + 1_000_000_001, last - 1)
+        await member.client.compact(deletion.header.revision)
+        await trio.sleep(15)
+        await member.client.put("more", "")
