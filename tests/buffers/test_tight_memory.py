@@ -220,7 +220,9 @@ async def test_a_follower_frees_its_index_for_a_snapshot_only_if_memory_is_short
             while not follower.parts.snapshotter.is_installing:  # noqa: ASYNC110
                 await trio.sleep(0.001)
             while follower.parts.snapshotter.is_installing and follower.parts.machine.store is old_store:
-                assert follower.view.metrics_text() if outcomes.total() % 100 == 0 else True
+                if not outcomes.total() % 100:
+                    assert b"\netcd_debugging_mvcc_keys_total 30" in follower.view.metrics_text()
+                await follower.view.probe_read(serializable=True)
                 try:
                     outcomes[await read()] += 1
                 except ApiError as error:
