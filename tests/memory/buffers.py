@@ -103,6 +103,7 @@ def _add_records(members: list[Server], records: list[tuple[bytes, bytes]]) -> N
 
 
 def _nearly_fill(members: list[Server]) -> None:
+    wait_readable(members)  # the first may not have applied the latest write
     first = revision_of(members[0]) + 1
     records = [
         (record_key(main << MAIN_SHIFT), encode_record(main, main, 1, 0, b"jobs/%027d" % main, b""))
