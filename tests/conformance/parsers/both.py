@@ -64,8 +64,16 @@ def _from_go(one: Input, result: Any) -> Any:
         case "pair" | "bundle":
             return [*map(base64.b64decode, result)]
         case "compare" | "request":
-            return decode(m.TxnRequest, base64.b64decode(result))
+            return _with_sort_order(decode(m.TxnRequest, base64.b64decode(result)))
     return result
+
+
+def _with_sort_order(txn: m.TxnRequest) -> m.TxnRequest:
+    """Apply a documented difference: `--sort-by` without `--order` requests the ascending order."""
+    for one in txn.success:
+        if (get := one.request_range) is not None and get.sort_target and not get.sort_order:
+            get.sort_order = m.SortOrder.ASCEND
+    return txn
 
 
 def _comparable(name: str, value: Any) -> Any:

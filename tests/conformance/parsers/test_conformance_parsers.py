@@ -47,7 +47,8 @@ def test_every_flag_of_etcd_is_known_and_has_its_default(etcds_flags: list[str],
     assert set(etcds_flags) <= set(BY_NAME)
     nothing = Input("flags", [], served(etcds_flags))
     [theirs], ours = by_etcd([nothing], tmp_path), by_trioetcd(nothing)
-    assert {name for name in ours if ours[name] != theirs[name]} == {"initial-cluster", "log-format", "snapshot-count"}
+    different = {name for name in ours if ours[name] != theirs[name]}
+    assert different == {"cors", "initial-cluster", "log-format", "snapshot-count"}
 
 
 def test_command_lines_agree(etcds_flags: list[str], tmp_path: Path) -> None:

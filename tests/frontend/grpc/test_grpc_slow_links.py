@@ -172,7 +172,7 @@ async def test_a_renewal_passes_on_a_real_socket(monkeypatch):
         while not sessions[0].connection.urgent or stream in sessions[0].connection.streams:
             await trio.testing.wait_all_tasks_blocked(0.01)
         tasks.start_soon(client.run)
-        await client.until(lambda: gets[-1].has_ended)
+        await client.until(lambda: all(one.has_ended for one in reversed(gets)))
         ended = [one.stream_id for one in client.events if isinstance(one, h2.events.StreamEnded)]
         assert ended.index(stream) < len(gets) - waiting, "the renewal must pass responses that were already queued"
         assert {one.status for one in gets} == {(0, "")}
