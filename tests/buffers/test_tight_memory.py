@@ -389,3 +389,43 @@ async def test_the_memory_limit_bounds_the_connections(autojump_clock, memory, m
         with trio.fail_after(1):
             assert await streams[0].receive_some() == b""
         assert (await http(cluster, "GET", "/health")).status == 200
+
+
+@slow
+@pytest.mark.parametrize("call", ["renewal", "backup", "connection"])
+async def test_streams_from_before_a_member_filled_do_not_lock_others_out(autojump_clock, memory, monkeypatch, call):
+    monkeypatch.setattr("trioetcd.scheduling.fairness.flows.STREAM_BYTES", MIB)
+    if call == "connection":
+        monkeypatch.setattr("trioetcd.net.sockets.connection_limit._CONNECTION_BYTES", 3 * MIB // 4)
+        monkeypatch.setattr("trioetcd.net.sockets.connection_limit._CONNECTIONS_MIN", 2)
+    memory.limit_bytes, body = 256 * MIB, b'{"create_request": {"key": "YQ=="}}'
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        await trio.sleep(1)
+        lease = (await member.client.lease_grant(1000)).ID
+        streams = [await cluster.network.dial("client", member.client_url) for _ in range(50)]
+        for stream in streams:
+            await stream.send_all(b"POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 35\r\n\r\n" + body)
+            assert b" 200 " in await stream.receive_some()
+        member.parts.memory_quota.add_charge(lambda: 90 * MIB)
+        await trio.sleep(20)
+        assert member.parts.memory_quota.is_used_up()
+        with trio.fail_after(1):
+            if call == "renewal":
+                renewals = await http(cluster, "POST", "/v3/lease/keepalive", b'{"ID": %d}' % lease * 2)
+                assert renewals.body.count(b'"TTL":"1000"') == 2
+            elif call == "backup":
+                assert b'"blob"' in (await http(cluster, "POST", "/v3/maintenance/snapshot", b"{}")).body
+            else:
+                assert (await http(cluster, "POST", "/v3/kv/compaction", b'{"revision": 1}')).status == 200
+            assert b"too many requests" in (await http(cluster, "POST", "/v3/watch", body)).body
+
+
+def test_the_reserve_for_urgent_streams_is_bounded():
+    buffers = BufferMemory()
+    buffers.kept_bytes = 50 * MIB
+    assert buffers.admits_kept()
+    buffers.kept_bytes_max = 8 * MIB
+    while buffers.admits_kept(is_urgent=True):
+        buffers.kept_bytes += MIB // 4
+    assert buffers.kept_bytes == 52 * MIB

@@ -16,6 +16,7 @@ from typing import Final
 
 UPLOADS_DIVISOR: Final = 4
 _URGENT_FACTOR: Final = 1.25
+_URGENT_BYTES: Final = 2 << 20
 _SMALL_UPLOAD_BYTES: Final = 64 << 10
 
 
@@ -31,7 +32,7 @@ class BufferMemory:
     def __init__(self, *, request_bytes_max: int = 0) -> None:
         self.size_bytes = self.kept_bytes_max = math.inf
         self.kept_bytes = self.refusals = 0
-        self._upload_bytes = 0
+        self._fitted_bytes = self._upload_bytes = 0
         self._upload_bytes_min = 4 * request_bytes_max  # a connection gets half, and base64 adds a third
 
     def limit(self, bytes_max: int, divisor: int) -> int:
@@ -39,8 +40,13 @@ class BufferMemory:
         return int(min(bytes_max, self.size_bytes / divisor))
 
     def admits_kept(self, *, is_urgent: bool = False) -> bool:
-        """Return whether another watcher or stream fits. Lease renewals are urgent, and have a reserve."""
+        """Return whether another watcher or stream fits.
+
+        Urgent streams have a reserve. Growing data lowers the limit, so they also have one above what fitted earlier.
+        """
         fits = self.kept_bytes < self.kept_bytes_max * (_URGENT_FACTOR if is_urgent else 1)
+        self._fitted_bytes = self.kept_bytes if fits else min(self._fitted_bytes, self.kept_bytes)
+        fits = fits or (is_urgent and self.kept_bytes < self._fitted_bytes + _URGENT_BYTES)
         self.refusals += not fits
         return fits
 

@@ -75,7 +75,9 @@ class ConnectionLimit:
 
     @property
     def _limit(self) -> int:
-        return int(min(self._connections_max, max(self._buffers.kept_bytes_max / _CONNECTION_BYTES, _CONNECTIONS_MIN)))
+        """A connection counts less than a stream, so streams cannot take every slot, even after the limit fell."""
+        allowed_bytes = max(self._buffers.kept_bytes_max, self._buffers.kept_bytes)
+        return int(min(self._connections_max, max(allowed_bytes / _CONNECTION_BYTES, _CONNECTIONS_MIN)))
 
     async def _make_room(self) -> None:
         started_at = trio.current_time()
