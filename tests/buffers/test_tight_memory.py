@@ -429,3 +429,35 @@ def test_the_reserve_for_urgent_streams_is_bounded():
     while buffers.admits_kept(is_urgent=True):
         buffers.kept_bytes += MIB // 4
     assert buffers.kept_bytes == 52 * MIB
+
+
+@slow
+async def test_a_follower_that_has_freed_its_index_forwards_deletions(autojump_clock, memory, monkeypatch):
+    monkeypatch.setattr(snapshotting, "RELEASED_BYTES_MIN", 0)
+    memory.limit_bytes, memory.used_bytes = 256 * MIB, 250 * MIB
+    async with MemoryCluster(3, snapshot_count=10, snapshot_catchup_entries=2) as cluster:
+        leader = await cluster.wait_leader()
+        (follower, _), lease = cluster.others(leader), (await leader.client.lease_grant(1000)).ID
+        cluster.partition(
+            [cluster.members.index(follower)], [cluster.members.index(one) for one in cluster.others(follower)]
+        )
+        for number in range(40):
+            await leader.client.put(f"k/{number}", "v", lease=lease if number % 2 else 0)
+        await trio.sleep(20)
+        scan, is_released = follower.parts.snapshotter._scan, trio.Event()
+
+        async def scan_slowly(engine):
+            scanned = await scan(engine)
+            is_released.set()
+            await trio.sleep(2)
+            return scanned
+
+        monkeypatch.setattr(follower.parts.snapshotter, "_scan", scan_slowly)
+        cluster.heal()
+        await is_released.wait()
+        assert follower.parts.machine.store.is_released
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(follower.services.lease.lease_revoke, m.LeaseRevokeRequest(ID=lease), ANYONE)
+            nursery.start_soon(follower.services.kv.delete_range, m.DeleteRangeRequest(b"k/", b"k0"), ANYONE)
+        listing = await leader.services.kv.range(m.RangeRequest(key=b"k/", range_end=b"k0"), ANYONE)
+        assert listing.count == 0
