@@ -19,7 +19,8 @@ pytestmark = pytest.mark.slow
 
 SETUPS = [(library, latency) for library in ("trio", "asyncio") for latency in (0, 0.005)]
 HEALTHY, QUOTA = Case("trio", 0, 0), Case("trio", 0, 0, "quota")
-LEADER_FAILS_DURING, LEADER_FAILS_BEFORE = Case("trio", 0, 0, "faults"), Case("trio", 0, 5, "faults")
+# With other seeds, a watch's probe happens to end the skip soon after the fault, and so hides a planted bug.
+LEADER_FAILS_DURING, LEADER_FAILS_BEFORE = Case("trio", 0, 8, "faults"), Case("trio", 0, 5, "faults")
 
 
 @cache
