@@ -272,8 +272,8 @@ def lost_quorum(terminal: Terminal) -> None:
     finish_replacement(terminal, terminal.paste_elsewhere(find(refusal, "trioetcd member replace")), former)
 
 
-def value_in(cluster: Cluster, snapshot: str, *flags: str) -> bytes | None:
-    create = ["snapshot", "restore", cluster.folder / snapshot, *flags]
+def value_in(cluster: Cluster, snapshot: str) -> bytes | None:
+    create = ["snapshot", "restore", cluster.folder / snapshot]
     with cluster.workshop.cluster(cluster.setup.alone(), create=create) as restored:
         return restored.admin.get_value("app/files")
 
@@ -295,9 +295,8 @@ def stopped_member(terminal: Terminal) -> None:
         file.seek(file.read(1 << 20).index(b"app/damaged"))
         file.write(b"x")
     checked = refused(terminal.start("check", member.data_dir, *member.wal_flags))
-    salvaged = terminal.paste(find(checked, "trioetcd utl export")).succeed()
-    (flags,) = re.findall(r"Restore it with (.*?),", salvaged)
-    assert value_in(cluster, "salvaged.snap", *flags.split()) == b"kept"
+    assert "Later writes may be missing" in terminal.paste(find(checked, "trioetcd utl export")).succeed()
+    assert value_in(cluster, "salvaged.snap") == b"kept"
 
 
 # -- backups and standbys
