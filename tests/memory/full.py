@@ -24,6 +24,7 @@ from tests.memory.filling import (
     write,
 )
 from tests.memory.members import equal_members
+from tests.memory.workloads import OPERATIONS
 
 _KEYS_MIN = {256 << 20: 700_000, 1 << 30: 4_500_000}
 
@@ -49,12 +50,13 @@ def check_full(limit_bytes: int, names: list[str]) -> None:
 
 
 def _keys(members: list[Server], key_bytes: int = 32) -> None:
-    written = write(members[0], puts(b"jobs/", count(), key_bytes=key_bytes))
+    size = min(OPERATIONS, 1_000_000 // key_bytes)
+    written = write(members[0], puts(b"jobs/", count(), key_bytes=key_bytes), size)
     _restart_full(members, f"{written:,} keys")
     sorted_keys = attempt(members[0], "/v3/kv/range", JOBS | {"sort_target": "CREATE", "sort_order": "DESCEND"})
     report(f"A sort of them was {'served' if sorted_keys else 'refused'}", members)
     delete_all(members, written)
-    again = write(members[0], puts(b"more/", count(), key_bytes=key_bytes))
+    again = write(members[0], puts(b"more/", count(), key_bytes=key_bytes), size)
     report(f"Refused again after {again:,} keys", members)
     assert again > 0.75 * written
 
@@ -90,6 +92,7 @@ def _responses(members: list[Server]) -> None:
 INPUTS: dict[str, Callable[[list[Server]], None]] = {
     "keys": _keys,
     "long-keys": lambda members: _keys(members, 1000),
+    "huge-keys": lambda members: _keys(members, 500_000),
     "lease": _lease,
     "history": _history,
     "responses": _responses,
