@@ -59,3 +59,11 @@ async def test_the_block_also_starts_if_the_disk_is_too_slow_to_serve(autojump_c
         assert not member.is_serving
         member.disk_seconds = 0
         await cluster.wait_for(lambda: member.is_serving, "the member to serve")
+
+
+@pytest.mark.parametrize("limit", [1_572_864, pytest.param(5_000_000, marks=pytest.mark.slow)])
+async def test_a_simulated_member_stores_the_largest_request_that_it_accepts(autojump_clock, limit):
+    value = b"x" * (limit - 100)
+    async with MemoryCluster(1, max_request_bytes=limit) as cluster:
+        await cluster.client.put("key", value)
+        assert await cluster.client.get_value("key") == value

@@ -40,6 +40,7 @@ T = TypeVar("T")
 _PEER_PORT, _CLIENT_PORT = 2380, 2379
 _POLL_SECONDS = 0.05
 _SERVING_SECONDS_MAX = 30.0
+_ENTRY_OVERHEAD_BYTES_MAX = 400_000
 
 # Errors after which a membership change can be retried.
 _TRANSIENT_ERRORS = {
@@ -71,7 +72,7 @@ class MemoryCluster:
         *,
         seed: int = 0,
         disk_seconds: float = 0.0,
-        wal_segment_bytes: int = 4_000_000,
+        wal_segment_bytes: int | None = None,
         slice_size: SliceSize = SLICE_SIZE,
         log: Logger | None = None,
         start: bool = True,
@@ -130,7 +131,7 @@ class MemoryCluster:
             nursery=self._nursery,
             random=Random(f"{self._seed} {name}"),  # noqa: S311 # reproducible by design
             disk_seconds=self._disk_seconds,
-            wal_segment_bytes=self._wal_segment_bytes,
+            wal_segment_bytes=self._wal_segment_bytes or _small_segment_bytes(config),
             slice_size=self._slice_size,
             log=None if self._log is None else self._log.bind(logger=name),
             _on_start=self._on_start,
@@ -300,6 +301,11 @@ class MemoryCluster:
 
 def _host(number: int) -> str:
     return f"10.0.0.{number + 1}"
+
+
+def _small_segment_bytes(config: MemberConfig) -> int:
+    """A simulated disk keeps each WAL segment in memory, but an entry must fit into half of one."""
+    return max(4_000_000, 2 * (config.max_request_bytes + _ENTRY_OVERHEAD_BYTES_MAX))
 
 
 def _peer_url(number: int) -> Url:
