@@ -11,7 +11,7 @@ import pytest
 
 from tests.conformance.cases import Case, Transport
 from tests.conformance.over_grpc import over_grpc
-from tests.conformance.pair import Pair, running_pair, subject_flags, subject_kind
+from tests.conformance.pair import Pair, requested_flags, running_pair, subject_kind
 from tests.conformance.wires import GRPC, JSON, NEWEST, Wire
 from tests.harness.servers import etcd_binary
 from tests.harness.tiers import require
@@ -102,7 +102,7 @@ def check(keeper: PairKeeper, wire: Wire) -> Callable[..., None]:
         assert said is not None, "this case cannot be sent over gRPC: mark the test with @pytest.mark.wires('json')"
         if case.name not in wire.on_purpose or subject_kind() != "trioetcd":
             keeper.pair().check(said, transport=transport)
-        elif keeper.pair().difference(said, transport=transport) is None and not subject_flags():
+        elif keeper.pair().difference(said, transport=transport) is None and not requested_flags():
             pytest.fail(f"{case.name!r} no longer differs from etcd: remove it from the differences for {wire.name}")
 
     return check

@@ -22,9 +22,13 @@ def subject_kind() -> str:
     return os.environ.get(SUBJECT_VARIABLE, "trioetcd")
 
 
+def requested_flags() -> list[str]:
+    return os.environ.get(FLAGS_VARIABLE, "").split()
+
+
 def subject_flags() -> list[str]:
     """Return the flags that give trioetcd etcd's defaults: alarms last until disarmed, and any origin is allowed."""
-    return ["--quota-alarm-auto-disarm=false", "--cors=*", *os.environ.get(FLAGS_VARIABLE, "").split()]
+    return ["--quota-alarm-auto-disarm=false", "--cors=*", *requested_flags()]
 
 
 MEMBERS = Call("/v3/cluster/member/list", {}, hide=("ID",), unordered=("members",))
