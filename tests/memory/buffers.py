@@ -15,12 +15,13 @@ from random import Random
 import msgpack
 import trio
 
-from tests.harness.calls import call, wait_leader
+from tests.harness.calls import call, wait_for, wait_leader
 from tests.harness.servers import Server, ServerError, http_connection
 from tests.memory.filling import (
     SECONDS_MAX,
     attempt,
     check_hashes,
+    check_recovery,
     encoded,
     puts,
     report,
@@ -30,6 +31,7 @@ from tests.memory.filling import (
     wait_readable,
     write,
 )
+from tests.memory.workloads import OPERATIONS
 from trioetcd.client import Client, EtcdError, connect
 from trioetcd.config.layout import Layout
 from trioetcd.storage.engine.leveldb import LevelEngine
@@ -196,6 +198,23 @@ def _lease_keys(members: list[Server]) -> None:
     report(f"Listing a lease's {written:,} keys of 1,000 bytes: {listed}", members)
 
 
+def _expiry(members: list[Server], key_bytes: int = 1000, each: int = 256) -> None:
+    """A restart gives all leases the same deadline. The first lease is a large deletion, which the others follow."""
+
+    def have_expired() -> bool | None:
+        return None if call(members[0], "/v3/lease/leases", {}, seconds_max=SECONDS_MAX).get("leases") else True
+
+    leases = 0
+    while attempt(members[0], "/v3/lease/grant", {"ID": leases + 1, "TTL": 40}):
+        leases += 1
+        keys = puts(b"%d/" % leases, range(each if leases > 1 else 9 * each), key_bytes=key_bytes, lease=leases)
+        write(members[0], keys, min(each, OPERATIONS))
+    restart(members)
+    report(f"Refused after {leases:,} leases, each with {each} keys of {key_bytes:,} bytes", members)
+    wait_for(have_expired, "the expiry", seconds_max=SECONDS_MAX, every=1)
+    check_recovery(members, "They expired together")
+
+
 def _open_watch(member: Server, requests: list[dict[str, object]], stack: ExitStack) -> Counter[str]:
     """Create watchers on a stream that stays open."""
     connection = stack.enter_context(closing(http_connection(member.http_address, tls=None, seconds_max=60)))
@@ -287,6 +306,8 @@ LOADS: dict[str, Callable[[list[Server]], None]] = {
     "snapshot": _snapshot,
     "leases": _leases,
     "lease-keys": _lease_keys,
+    "expiry": _expiry,
+    "expiry-huge-keys": lambda members: _expiry(members, 500_000, 1),
     "watchers": _watchers,
     "streams": _streams,
     "connections": _connections,
@@ -294,4 +315,4 @@ LOADS: dict[str, Callable[[list[Server]], None]] = {
     "v2": _v2,
 }
 FLAGS = {"snapshot": _SHORT_WAL, "leases": _SHORT_WAL, "v2": ("--enable-v2",)}
-ON_ONE_MEMBER = frozenset({"watchers", "streams", "connections", "accounts", "v2"})
+ON_ONE_MEMBER = frozenset({"expiry", "expiry-huge-keys", "watchers", "streams", "connections", "accounts", "v2"})

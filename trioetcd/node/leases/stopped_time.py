@@ -24,16 +24,15 @@ import trio
 from trioetcd.node.consensus.applier import Applier
 from trioetcd.node.consensus.driver import RaftDriver
 from trioetcd.node.environment import Environment
+from trioetcd.node.leases.expiry import append_expiries
 from trioetcd.node.leases.lessor import Lessor
 from trioetcd.node.leases.reuse import not_ending
 from trioetcd.storage.disk.filesystem import replace_file
-from trioetcd.storage.internal_ops import LeaseExpired
 from trioetcd.storage.leases import Lease
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.requests import RaftRequest
 
 _CRC_BYTES: Final = 4
-_REVOCATIONS_PER_ENTRY: Final = 500
+_REVOCATIONS_PER_ROUND: Final = 500
 
 
 class _Timer(NamedTuple):
@@ -95,11 +94,10 @@ class StoppedTime:
             return
         now = self._environment.wall_seconds()
         overdue = [lease for lease, one in self._timers.items() if one.deadline <= now]
-        for start in range(0, len(overdue), _REVOCATIONS_PER_ENTRY):
-            batch = [*filter(lessor.is_current, overdue[start : start + _REVOCATIONS_PER_ENTRY])]
+        for start in range(0, len(overdue), _REVOCATIONS_PER_ROUND):
+            batch = [*filter(lessor.is_current, overdue[start : start + _REVOCATIONS_PER_ROUND])]
             if lessor.term == term and (due := not_ending(batch, driver)):
-                requests = [RaftRequest(LeaseExpired(term=term, lease_id=lease.id)) for lease in due]
-                await applier.wait_applied(driver.append_now(requests))
+                await applier.wait_applied(append_expiries(due, term, driver=driver, store=self._machine.store))
         lessor.count_expired(len(overdue))
         self._timers = {lease: one for lease, one in self._timers.items() if lessor.is_current(lease)}
         if lessor.term == term:
