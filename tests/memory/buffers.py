@@ -116,6 +116,12 @@ def _nearly_fill(members: list[Server]) -> None:
     report(f"Stored {_NEARLY_FULL_KEYS + 20_000:,} keys", members)
 
 
+def _wait_for_no_alarm(members: list[Server]) -> None:
+    """A burst may lower the quota of a nearly full member, whose alarm must then end by itself."""
+    for member in members:
+        member.wait_ready(60)
+
+
 def _burst(members: list[Server]) -> None:
     value = Random(0).randbytes(1_000_000)
     for where, targets in (("the leader", [wait_leader(members)]), ("all members", members)):
@@ -125,11 +131,13 @@ def _burst(members: list[Server]) -> None:
             )
             report(f"{tasks} concurrent puts of {size:,} bytes to {where} over gRPC: {dict(outcomes)}", members)
             assert outcomes["served"]
+            _wait_for_no_alarm(members)
         bodies = [{"key": "YQ==", "value": encoded(value)}] * 192
         with ThreadPoolExecutor(64) as pool:
             outcomes = Counter(pool.map(_outcome, targets * 192, ["/v3/kv/put"] * 192, bodies))
         report(f"64 concurrent puts of 1 MB to {where} as JSON: {dict(outcomes)}", members)
         assert outcomes["served"]
+        _wait_for_no_alarm(members)
     outcome = _outcome(members[0], "/v3/kv/put", {"key": "YQ==", "value": "A" * 32_000_000})
     report(f"A request of 32 MB: {outcome}", members)
     outcomes = _over_grpc(members[:1], 500, range(500), lambda client, _: client.get("a"))

@@ -198,3 +198,23 @@ async def test_compact_when_full_keeps_history_below_the_quota(autojump_clock, m
                 await cluster.client.delete(key(number))
             await trio.sleep(0.5)
         assert not alarms(cluster.members[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_an_alarm_ends_when_a_lowered_quota_returns(autojump_clock, memory, restarts):
+    """A burst of large requests can lower the quota of a nearly full member for a few seconds."""
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        for number in range(96):
+            await member.client.put(key(number), "")
+        memory.limit_bytes = 9 * QUOTA // 5
+        await trio.sleep(20)
+        await member.client.put("last", "")  # the quota is checked after each write
+        await expect_refusal(member.client.put("more", ""))
+        memory.limit_bytes = 2 * QUOTA
+        if restarts:
+            await member.stop()
+            await member.start()
+        await trio.sleep(20)
+        await member.client.put("more", "")
