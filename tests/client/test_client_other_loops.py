@@ -118,11 +118,15 @@ def test_a_mirror_does_not_keep_closed_loops(opened):
 def test_a_mirror_does_not_keep_loops_that_were_dropped_without_closing(opened):
     client, mirror = opened
 
+    class Loop(asyncio.SelectorEventLoop):
+        def __del__(self):
+            """asyncio's own finalizer raises if the collector has closed the loop's sockets first."""
+
     async def read():
         assert not mirror
         return weakref.ref(asyncio.get_running_loop())
 
-    loop = asyncio.new_event_loop().run_until_complete(read())
+    loop = Loop().run_until_complete(read())
     gc.collect()
     assert loop() is None
 

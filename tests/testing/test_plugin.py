@@ -127,7 +127,7 @@ def test_the_slow_disk_fault_delays_each_put_by_the_configured_time() -> None:
 
 
 def test_a_member_listens_on_the_requested_port() -> None:
-    (port,) = free_ports(1)
+    port = next(second for first, second in iter(lambda: free_ports(2), None) if first == second - 1)
     for _ in range(2):  # the next test can reuse the port immediately
         with MemoryServer(port=port) as etcd, connect([f"http://127.0.0.1:{port}"]) as client:
             assert etcd.port == port
