@@ -94,9 +94,12 @@ async def single_worker():
 
 
 async def progress_before_result():
+    """It uses a callback, because newer Pythons skip the `await` of a thread that has finished immediately."""
     order, loop = [], asyncio.get_running_loop()
-    await asyncio.to_thread(lambda: [loop.call_soon_threadsafe(order.append, number) for number in range(5)])
-    return [*order]
+    call = loop.run_in_executor(None, lambda: [loop.call_soon_threadsafe(order.append, number) for number in range(5)])
+    call.add_done_callback(lambda _: order.append("result"))
+    await asyncio.wait([call])
+    return order
 
 
 async def lock_waiters():
