@@ -31,6 +31,8 @@ REFUSED_WATCHES = (
     *(("fop", "foo"), ("foo", "foo\0\0")),
 )
 
+_UNKNOWN_ENUM_NAME = "An unknown enum name is treated as an unset field, as in etcd 3.6 and later."
+
 ON_PURPOSE: dict[str, str] = {
     "progress request with a future watch": (
         "The progress notification is withheld, because a client would resume from a revision before the watch's "
@@ -138,7 +140,7 @@ ON_PURPOSE: dict[str, str] = {
             *("sort order in lower case", "sort target in lower case"),
             *("unknown alarm actions and types", "an unknown downgrade action", "unknown permission types"),
         ),
-        "An unknown enum name is treated as an unset field, as in etcd 3.6 and later.",
+        _UNKNOWN_ENUM_NAME,
     ),
     "cancel without a downgrade in progress": (
         "Cancelling a downgrade succeeds when none is in progress, as in etcd 3.6 and later."
@@ -215,7 +217,7 @@ ON_PURPOSE: dict[str, str] = {
 }
 
 OVER_GRPC: dict[str, str] = {
-    **ON_PURPOSE,
+    **{name: reason for name, reason in ON_PURPOSE.items() if reason != _UNKNOWN_ENUM_NAME},  # gRPC sends numbers
     "a token in other headers": "Whitespace around a token is ignored, as it is over HTTP/1.1.",
 }
 """The equivalent of `ON_PURPOSE` for cases sent over gRPC."""

@@ -452,6 +452,7 @@ def wait_backed_up(running: Process, folder: Path, revision: int) -> None:
 
 @row("backup run, backup list, backup log, backup verify, backup restore, backup restore-prefix")
 def backups(cell: Cell) -> None:
+    cell.put("app/before")  # a hash at the compact revision is dropped if a write follows, and retried a minute later
     running = cell.start("backup run backups")
     running.expect("saved a snapshot")
     revision = cell.put("app/backup/a", "kept")
