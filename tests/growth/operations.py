@@ -291,12 +291,13 @@ OPERATIONS: Final[dict[str, Operation]] = {
         before=(_ADD_ROLE, _PERMIT),
         after=(_DELETE_ROLE,),
     ),
-    "enable auth": _switch_auth("AuthEnable"),
-    "disable auth": _switch_auth("AuthDisable"),
     # These compact or read the history that the rows above have added.
     "compact": Operation("Compact", _compact, (*_ALL_DATA, "watchers", "watched ranges", "connections")),
     "defragment": admin("Defragment", m.DefragmentRequest(), *_ALL_DATA),
     "hash keys": admin("HashKV", m.HashKVRequest(), *_ALL_DATA, before=(_RESTORE,)),
     "hash": admin("Hash", m.HashRequest(), *_ALL_DATA, "leases"),
     "snapshot": admin("Snapshot", m.SnapshotRequest(), *_ALL_DATA, "leases", "users", "roles", "grants"),
+    # These come last, because enabling authentication ends the anonymous watches that the other rows need.
+    "enable auth": _switch_auth("AuthEnable"),
+    "disable auth": _switch_auth("AuthDisable"),
 }
