@@ -192,8 +192,11 @@ def test_a_name_that_is_not_utf8_is_deleted_in_etcd(
     assert_imports(tmp_path / "second", "utl", "import", etcd.data_dir)
 
 
-def named_members(server: Server) -> list[str]:
-    return [one["name"] for one in call(server, "/v3/cluster/member/list", {})["members"] if "name" in one]
+def status_once_started(server: Server) -> dict | None:
+    """etcd serves clients only after it has applied the entry with its own name."""
+    with suppress(OSError, ServerError):
+        return call(server, "/v3/maintenance/status", {})
+    return None
 
 
 def test_only_voters_count_toward_the_majority_of_an_import(tmp_path: Path) -> None:
@@ -205,7 +208,7 @@ def test_only_voters_count_toward_the_majority_of_an_import(tmp_path: Path) -> N
         call(voter, "/v3/cluster/member/add", {"peerURLs": [learner_url], "isLearner": True})
         learner.spawn()
         try:
-            wait_for(lambda: len(named_members(voter)) == 2 or None, "the learner's name", seconds_max=60)
+            wait_for(lambda: status_once_started(learner), "the learner to apply its log", seconds_max=60)
         finally:
             learner.stop()
         put(voter, "k", "v")
