@@ -206,16 +206,16 @@ def _lease_keys(members: list[Server]) -> None:
     report(f"Listing a lease's {written:,} keys of 1,000 bytes: {listed}", members)
 
 
-def _expiry(members: list[Server], key_bytes: int = 1000, each: int = 256) -> None:
-    """A restart gives all leases the same deadline. The first lease is a large deletion, which the others follow."""
+def _expiry(members: list[Server], key_bytes: int = 1000, each: int = 256, large_id: int = 10**6) -> None:
+    """A restart gives all leases the same deadline. One is a large deletion, and the highest ID expires first."""
 
     def have_expired() -> bool | None:
         return None if call(members[0], "/v3/lease/leases", {}, seconds_max=SECONDS_MAX).get("leases") else True
 
     leases = 0
-    while attempt(members[0], "/v3/lease/grant", {"ID": leases + 1, "TTL": 40}):
+    while attempt(members[0], "/v3/lease/grant", {"ID": (lease := leases + 1 if leases else large_id), "TTL": 40}):
         leases += 1
-        keys = puts(b"%d/" % leases, range(each if leases > 1 else 9 * each), key_bytes=key_bytes, lease=leases)
+        keys = puts(b"%d/" % lease, range(each if leases > 1 else 9 * each), key_bytes=key_bytes, lease=lease)
         write(members[0], keys, min(each, OPERATIONS))
     restart(members)
     report(f"Refused after {leases:,} leases, each with {each} keys of {key_bytes:,} bytes", members)
@@ -316,6 +316,7 @@ LOADS: dict[str, Callable[[list[Server]], None]] = {
     "lease-keys": _lease_keys,
     "expiry": _expiry,
     "expiry-huge-keys": lambda members: _expiry(members, 500_000, 1),
+    "expiry-large-last": lambda members: _expiry(members, 500_000, 1, large_id=1),
     "watchers": _watchers,
     "streams": _streams,
     "connections": _connections,
@@ -323,4 +324,6 @@ LOADS: dict[str, Callable[[list[Server]], None]] = {
     "v2": _v2,
 }
 FLAGS = {"snapshot": _SHORT_WAL, "leases": _SHORT_WAL, "v2": ("--enable-v2",)}
-ON_ONE_MEMBER = frozenset({"expiry", "expiry-huge-keys", "watchers", "streams", "connections", "accounts", "v2"})
+ON_ONE_MEMBER = frozenset(
+    {"expiry", "expiry-huge-keys", "expiry-large-last", "watchers", "streams", "connections", "accounts", "v2"}
+)

@@ -97,6 +97,29 @@ async def test_a_full_write_buffer_pauses_the_applier_while_serializable_reads_c
         await cluster.wait_converged()
 
 
+async def test_small_deletions_behind_a_large_one_pause_the_applier_too(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A tombstone has a copy of its key, so they could otherwise double the memory of a full member."""
+    monkeypatch.setattr(write_behind, "HELD_BYTES_MAX", 9_500)
+    async with MemoryCluster(3, slice_size=SliceSize(deletions=2)) as cluster:
+        leader = await cluster.wait_leader()
+        slow = cluster.others(leader)[0]
+        keys = [f"key{number}".ljust(1000) for number in range(20)]
+        await put_many(cluster, 7, prefix="old")
+        for key in keys:
+            await leader.client.put(key, "")
+        await trio.sleep(1)
+        slow.thread_seconds = 3
+        await leader.client.delete("old", prefix=True)
+        for key in keys:
+            await leader.client.delete(key)
+            await trio.sleep(0.05)
+        assert len((await slow.client.get("key", prefix=True, serializable=True)).kvs) == 10
+        slow.thread_seconds = 0
+        await cluster.wait_converged()
+
+
 @pytest.mark.slow
 async def test_reads_are_served_at_every_step_of_installing_a_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):

@@ -33,7 +33,8 @@ PENDING_MAX: Final = 200
 """The limit on unfinished large deletions. Every key lookup checks all of them."""
 
 HELD_BYTES_MAX: Final = 64 << 20
-"""The limit on puts that follow an unfinished large deletion. No snapshot can release them from the Raft log."""
+"""The limit on changes that follow an unfinished large deletion. No snapshot can release them from the Raft log."""
+HELD_DIVISOR: Final = 4  # they are written in one batch, which makes about three more copies
 
 
 class WriteBehind(Flusher):
@@ -63,11 +64,7 @@ class WriteBehind(Flusher):
         self._may_be_due = Signal()
         self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
-        self._held_bytes_max = HELD_BYTES_MAX
         self._buffer_bytes_max = BUFFER_BYTES_MAX
-
-    def follow_budget(self, budget_bytes: int) -> None:
-        self._held_bytes_max = min(HELD_BYTES_MAX, max(budget_bytes, BUFFER_BYTES_MAX))
 
     def begin(self) -> None:
         """Start writing without delay, as after a large deletion."""
@@ -98,7 +95,8 @@ class WriteBehind(Flusher):
         machine = self._machine
         if not machine.is_behind:
             return machine.engine.weight < self._buffer_bytes_max
-        return machine.held_bytes < self._held_bytes_max and len(machine.store.pending_deletions) < PENDING_MAX
+        held_bytes_max = self._buffers.limit(HELD_BYTES_MAX, HELD_DIVISOR)
+        return machine.held_bytes < held_bytes_max and len(machine.store.pending_deletions) < PENDING_MAX
 
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
         self._waiting += 1
