@@ -16,6 +16,7 @@ from trioetcd.node.consensus import wal_holds as holds
 from trioetcd.node.consensus import write_behind
 from trioetcd.node.leases.lessor import _BUCKET_SECONDS, _SPREAD_RATE, RETRY_SECONDS
 from trioetcd.raft.progress import ProgressState
+from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_hub import WatchHub
 from trioetcd.storage.mvcc.watcher import Watcher
 
@@ -34,6 +35,7 @@ class BackgroundChecks:
         self._monitor = rig.monitor
         self._health = rig.health
         self._processor = rig.processor
+        self._has_parts = world.settings["slice_size"].size_bytes == 1  # each tombstone then takes a disk write
         self._auth_revision = 0  # as of the last `check_restart`
         self._deadlines: dict[tuple[object, str], tuple[float, Callable[[], bool]]] = {}  # by store and job name
 
@@ -160,19 +162,30 @@ class BackgroundChecks:
     def _storage_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
         parts, machine = member.parts, member.parts.machine
         compaction, engine = machine.store.compaction, machine.engine
-        index, batches, revision = machine.applied.index, engine.accepted_batches, compaction.revision
+        batches, revision = engine.accepted_batches, compaction.revision
         seconds = self._health.bound_seconds + 1  # a short fault may fall between two polls
         if not machine.is_written:
-            yield "a large deletion", seconds, lambda: machine.written.index >= index
+            yield self._deletion_job(machine, seconds)
         if engine.flushed_batches < batches:
             yield "a flush", seconds + write_behind.FLUSH_SECONDS, lambda: engine.flushed_batches >= batches
-        if parts.snapshotter.is_due:
+        if parts.snapshotter.is_due and not (self._has_parts and machine.store.pending_deletions):
             saved = parts.driver.status().snapshot_index
             yield "a snapshot", 2 * seconds, lambda: parts.driver.status().snapshot_index > saved
         if compaction.is_pending and not machine.is_behind:
             backlog = sum(due < revision for due in machine.store.compaction_hashes._due)
             seconds = 0.5 + compaction_seconds(self._world, self._model, backlog=backlog)
             yield "a compaction", seconds, lambda: compaction.finished_revision >= revision
+
+    def _deletion_job(self, machine: StateMachine, seconds: float) -> _Job:
+        """A later deletion is finished together with this one, so its parts restart the deadline."""
+        index, revision, store = machine.applied.index, machine.store.revision, machine.store
+        parts = self._has_parts * sum(len(one.keys) for one in store.pending_deletions)
+
+        def is_done_or_extended() -> bool:
+            is_extended = self._has_parts and any(one.main > revision for one in store.pending_deletions)
+            return machine.written.index >= index or is_extended
+
+        return "a large deletion", seconds + parts * self._world.disk_seconds, is_done_or_extended
 
     def _watch_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
         """A lagging watcher with space in its queue must be served. Clients would hide this bug by reconnecting."""
