@@ -20,6 +20,7 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.engines import MemoryEngineFolder, StoredEngine, StoreReceiver
 from trioetcd.testing.member import MemoryMember
+from trioetcd.util.buffer_memory import BufferMemory
 
 BLOCKING = {
     StoredEngine: ("write", "compact", "settle"),
@@ -101,7 +102,7 @@ async def test_small_deletions_behind_a_large_one_pause_the_applier_too(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A tombstone has a copy of its key, so they could otherwise double the memory of a full member."""
-    monkeypatch.setattr(write_behind, "HELD_BYTES_MAX", 9_500)
+    monkeypatch.setattr(BufferMemory, "limit", lambda _, bytes_max, divisor: min(bytes_max, 38_000 // divisor))
     async with MemoryCluster(3, slice_size=SliceSize(deletions=2)) as cluster:
         leader = await cluster.wait_leader()
         slow = cluster.others(leader)[0]
@@ -118,6 +119,32 @@ async def test_small_deletions_behind_a_large_one_pause_the_applier_too(
         assert len((await slow.client.get("key", prefix=True, serializable=True)).kvs) == 10
         slow.thread_seconds = 0
         await cluster.wait_converged()
+
+
+@pytest.mark.parametrize("waits_for", ["one part", "the whole deletion"])
+async def test_a_pause_behind_a_large_deletion_costs_no_leader_and_no_lease(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, waits_for: str
+) -> None:
+    """Every member pauses, so a successor could neither apply nor renew."""
+    if waits_for == "one part":
+        monkeypatch.setattr(BufferMemory, "limit", lambda _, bytes_max, divisor: min(bytes_max, 38_000 // divisor))
+    else:
+        monkeypatch.setattr(write_behind, "HELD_BYTES_MAX", 9_500)
+    async with MemoryCluster(3, slice_size=SliceSize(deletions=2, tombstones=1, size_bytes=1)) as cluster:
+        leader = await cluster.wait_leader()
+        for number in range(60):
+            await leader.client.put(f"old{number}")
+        await trio.sleep(1)
+        for member in cluster.members:
+            member.thread_seconds = 0.1
+        async with leader.client.lease(3):
+            term = (await leader.client.delete("old", prefix=True)).header.raft_term
+            started = trio.current_time()
+            await leader.client.put("large", bytes(10_000))
+            await leader.client.put("next")
+            assert (trio.current_time() - started < 1) == (waits_for == "one part")
+            await trio.sleep(8)
+        assert (await leader.client.put("last")).header.raft_term == term
 
 
 @pytest.mark.slow

@@ -138,6 +138,11 @@ class Applier:
                 self._applied_waiters.remove(waiter)
             raise
 
+    @property
+    def progress(self) -> tuple[int, int]:
+        """Changes with each applied entry, and with each step of the writes that the applier may be waiting for."""
+        return self.applied_index, self._write_behind.slice_count
+
     def when_applied(self, index: int, call: Callable[[], None]) -> None:
         """Schedule `call` for when `index` is applied. The index must not have been applied yet.
 

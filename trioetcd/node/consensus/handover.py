@@ -42,19 +42,20 @@ class Handover:
         self._election_ticks = election_ticks
         self._log = log
         self._writing: WalBatch | None = None  # at the previous tick
-        self._applied_index = 0  # at the previous tick
+        self._progress = (0, 0)  # the applier's, at the previous tick
         self._stalled_ticks = 0
 
     def tick(self) -> None:
         """Give up leadership once a WAL write or an engine write has blocked for an election timeout.
 
         Heartbeats do not depend on the disk, so the followers would never notice. If no follower has persisted the
-        whole log, their disks are slow too, so a transfer would not help.
+        whole log, their disks are slow too, so a transfer would not help. Nor would it during a long deletion that
+        makes progress, for which every member waits.
         """
         writing, applied_index = self._wal_writer.writing, self._applier.applied_index
         is_wal_stalled = writing is not None and writing is self._writing
-        is_apply_stalled = self._applier.is_waiting_for_engine and applied_index == self._applied_index
-        self._writing, self._applied_index = writing, applied_index
+        is_apply_stalled = self._applier.is_waiting_for_engine and self._applier.progress == self._progress
+        self._writing, self._progress = writing, self._applier.progress
         self._stalled_ticks = self._stalled_ticks + 1 if is_wal_stalled or is_apply_stalled else 0
         if self._stalled_ticks < self._election_ticks or self._raw_node.is_transferring:
             return

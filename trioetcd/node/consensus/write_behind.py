@@ -33,8 +33,9 @@ PENDING_MAX: Final = 200
 """The limit on unfinished large deletions. Every key lookup checks all of them."""
 
 HELD_BYTES_MAX: Final = 64 << 20
-"""The limit on changes that follow an unfinished large deletion. No snapshot can release them from the Raft log."""
-HELD_DIVISOR: Final = 4  # they are written in one batch, which makes about three more copies
+"""The limit on puts that follow an unfinished large deletion. No snapshot can release them from the Raft log."""
+PART_DIVISOR: Final = 4
+"""Changes join a large deletion's next part, and writing that makes about three more copies of them."""
 
 
 class WriteBehind(Flusher):
@@ -64,7 +65,12 @@ class WriteBehind(Flusher):
         self._may_be_due = Signal()
         self._waiters = trio.lowlevel.ParkingLot()  # woken after every slice; the writer hurries while there are any
         self._waiting = 0
+        self.slice_count = 0  # it stands still while the disk has stalled
+        self._held_bytes_max = HELD_BYTES_MAX
         self._buffer_bytes_max = BUFFER_BYTES_MAX
+
+    def follow_budget(self, budget_bytes: int) -> None:
+        self._held_bytes_max = min(HELD_BYTES_MAX, max(budget_bytes, BUFFER_BYTES_MAX))
 
     def begin(self) -> None:
         """Start writing without delay, as after a large deletion."""
@@ -95,8 +101,11 @@ class WriteBehind(Flusher):
         machine = self._machine
         if not machine.is_behind:
             return machine.engine.weight < self._buffer_bytes_max
-        held_bytes_max = self._buffers.limit(HELD_BYTES_MAX, HELD_DIVISOR)
-        return machine.held_bytes < held_bytes_max and len(machine.store.pending_deletions) < PENDING_MAX
+        return (
+            machine.held_bytes < self._held_bytes_max
+            and machine.pending_bytes < self._buffers.limit(HELD_BYTES_MAX, PART_DIVISOR)
+            and len(machine.store.pending_deletions) < PENDING_MAX
+        )
 
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
         self._waiting += 1
@@ -130,6 +139,7 @@ class WriteBehind(Flusher):
     async def _run_slices(self, slices: WriteSlices) -> None:
         resumed = self._clock()
         for write in slices:
+            self.slice_count += 1
             self._waiters.unpark_all()
             if write is None:
                 is_paced = self._machine.is_behind and not self._waiting
