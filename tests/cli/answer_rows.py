@@ -404,7 +404,7 @@ async def restore_prefix(cell):
     async with cell.world.running("backup run b"):
         await cell.until(lambda: Path("b").exists() and _backed_up() == 2)
     await cell.root.lease_revoke(0x1F)
-    await cell.finish("backup restore-prefix b k --yes", "Wrote 1 key", writes=True)
+    await cell.finish("backup restore-prefix b k --keep-ended-leases --yes", "Wrote 1 key", writes=True)
     assert [(pair.value, pair.lease) for pair in await cell.keys("k")] == [(b"v", 0x1F)]
 
 
