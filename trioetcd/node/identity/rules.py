@@ -62,6 +62,10 @@ _TO_ADD: Final = advise(
 )
 _TO_RESTORE: Final = advise(
     "[. ]This directory is now marked, so stopping the other members does not let it start[. ]To go back to the "
+    "snapshot, stop all members[, and ]repeat the restore on each with `trioetcd restore FILE --data-dir DATA-DIR`"
+)
+_TO_RESTORE_IN_2_0: Final = advise(
+    "[. ]This directory is now marked, so stopping the other members does not let it start[. ]To go back to the "
     "snapshot, stop all members[, ]move their data directories aside[, and ]repeat the restore on each with its "
     "--name, its --initial-advertise-peer-urls and an --initial-cluster that lists them all"
 )
@@ -287,7 +291,7 @@ def shows_eviction(reason: str) -> bool:
 
 def with_steps(reason: str) -> str:
     """Recognize the remedy at the end of a reason, which is plain text because any release may have stored it."""
-    for remedy in (_TO_ADD, _TO_RESTORE, _TO_RESTORE_IN_0_8):
+    for remedy in (_TO_ADD, _TO_RESTORE, _TO_RESTORE_IN_2_0, _TO_RESTORE_IN_0_8):
         if reason.endswith(remedy):
             return advise("{cause}{remedy}", cause=reason.removesuffix(remedy), remedy=remedy)
     return reason

@@ -28,9 +28,12 @@ from trioetcd.config.advice import advise
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.node.startup.ownership import (
+    BEFORE_RESTORE,
     CONVERTED,
+    CONVERTING,
     ORIGINAL,
     OWNER_FILE,
+    PENDING,
     check_not_partial_copy,
     lock_out_etcd,
     lock_wal,
@@ -44,7 +47,6 @@ from trioetcd.storage.etcd_files.source import Source, open_source
 from trioetcd.tools.migration.importing import import_source, wal_files
 from trioetcd.util import file_checks
 
-_CONVERTING: Final = "trioetcd-converting"
 _NEW: Final = "new"
 _IMPORT_FLAGS: Final = "a new --data-dir and the member's --name, --initial-advertise-peer-urls and --initial-cluster"
 
@@ -68,9 +70,7 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
             _build(source, config, wal_dir, log, progress)
             if _last_etcd_start_ns(data_dir) != started_ns:
                 raise StartRefused("etcd was started during the conversion: stop it, and keep it from restarting")
-            lock_out_etcd(filesystem, data_dir)
-            _move(filesystem, data_dir / _CONVERTING, data_dir / CONVERTED)
-        original = _swap(data_dir, wal_dir, filesystem)
+        original = commit(data_dir, wal_dir, filesystem)
     log.warning("converted etcd's data directory; the original files are kept", original=str(original))
 
 
@@ -97,13 +97,18 @@ def _last_etcd_start_ns(data_dir: Path) -> int:
 
 def _build(source: Source, config: MemberConfig, wal_dir: Path | None, log: Logger, progress: Progress) -> None:
     data_dir = config.data_dir
-    staged = replace(config, data_dir=data_dir / _CONVERTING / _NEW, wal_dir=wal_dir and wal_dir / _CONVERTING / _NEW)
     identity = _identity(source, config)
     log.info("converting etcd's data directory", data_dir=str(data_dir), size_bytes=source.database.size_bytes)
-    for leftover in (staged.data_dir, staged.wal_directory):
+    import_source(source, staged(config, wal_dir), log, progress=progress, identity=identity)
+
+
+def staged(config: MemberConfig, wal_dir: Path | None) -> MemberConfig:
+    """Return the configuration of the new member in its work directory, which is emptied."""
+    new = replace(config, data_dir=config.data_dir / CONVERTING / _NEW, wal_dir=wal_dir and wal_dir / CONVERTING / _NEW)
+    for leftover in (new.data_dir, new.wal_directory):
         if file_checks.exists(leftover):
             shutil.rmtree(leftover)
-    import_source(source, staged, log, progress=progress, identity=identity)
+    return new
 
 
 def _identity(source: Source, config: MemberConfig) -> Identity:
@@ -127,10 +132,14 @@ def _identity(source: Source, config: MemberConfig) -> Identity:
     return Identity(own_id, source.log.cluster_id, members)
 
 
-def _swap(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
+def commit(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
     """Swap the old and new files, and return the directory of the old ones. Every step is idempotent."""
     work = data_dir / CONVERTED
-    wal_work = wal_dir and wal_dir / _CONVERTING
+    wal_work = wal_dir and wal_dir / CONVERTING
+    if not file_checks.exists(work):
+        lock_out_etcd(filesystem, data_dir)
+        _move(filesystem, data_dir / CONVERTING, work)
+    kept = BEFORE_RESTORE if file_checks.exists(work / PENDING.name) else ORIGINAL
     if not file_checks.exists(Layout(work).member):
         # Old and new WAL files have the same names. Moving `member` records that all old ones are out of the way.
         if wal_work:
@@ -138,17 +147,17 @@ def _swap(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
         _move(filesystem, Layout(data_dir).member, Layout(work).member)
     if wal_work and file_checks.exists(wal_work):
         _move_files(filesystem, wal_work / _NEW, wal_work.parent)
-        _keep_as_original(filesystem, wal_work)
+        _keep(filesystem, wal_work, kept)
     for name in (MEMBER, OWNER_FILE):
         if file_checks.exists(work / _NEW / name):
             _move(filesystem, work / _NEW / name, data_dir / name)
-    return _keep_as_original(filesystem, work)
+    return _keep(filesystem, work, kept)
 
 
-def _keep_as_original(filesystem: FileSystem, work: Path) -> Path:
+def _keep(filesystem: FileSystem, work: Path, name: str) -> Path:
     if file_checks.exists(work / _NEW):
         shutil.rmtree(work / _NEW)
-    candidates = (work.with_name(f"{ORIGINAL}.{number}" if number else ORIGINAL) for number in count())
+    candidates = (work.with_name(f"{name}.{number}" if number else name) for number in count())
     original = next(path for path in candidates if not file_checks.exists(path))
     _move(filesystem, work, original)
     return original
