@@ -107,7 +107,7 @@ class Program:
         async with (
             self._flavor.connect(self._endpoints) as client,
             client.watch("data/", prefix=True, start_revision=1) as watch,
-            client.mirror("data/", prefix=True) as mirror,
+            client.mirror(b"data/", prefix=True) as mirror,
             client.election(ELECTION).observe() as leaders,
             client.register(SERVICE, self._name, ttl=TTL),
         ):

@@ -172,16 +172,16 @@ async def test_copying_a_mirror_during_an_update_yields_data_from_a_single_revis
             class ChangesMidway:
                 keys = staticmethod(mirror.keys)
 
-                def __getitem__(self, key: bytes) -> bytes:
-                    if key == b"k/b":
+                def __getitem__(self, key: str) -> bytes:
+                    if key == "k/b":
                         with etcd.connect() as other:
                             other.txn(success=[put_op("k/a", "2"), put_op("k/b", "2"), delete_op("k/c")])
                         time.sleep(0.1)  # for the client's thread, if there is one, to receive it
                     return mirror[key]
 
-            assert dict(ChangesMidway()) == {b"k/a": b"1", b"k/b": b"1", b"k/c": b"1"} == before
+            assert dict(ChangesMidway()) == {"k/a": b"1", "k/b": b"1", "k/c": b"1"} == before
             await mirror.wait_changed(since=before.revision)
-            assert dict(mirror) == dict(mirror.items()) == {b"k/a": b"2", b"k/b": b"2"}
+            assert dict(mirror) == dict(mirror.items()) == {"k/a": b"2", "k/b": b"2"}
 
 
 def replace_cluster(etcd: MemoryServer) -> None:
@@ -204,7 +204,7 @@ async def test_a_mirror_reloads_when_the_cluster_revision_goes_backwards(flavor:
             replace_cluster(etcd)
             while await anext(changes) != 2:
                 pass
-            assert dict(mirror) == {b"k/new": b"1"}
+            assert dict(mirror) == {"k/new": b"1"}
             assert await mirror.wait_changed(since=6) == 2
 
 

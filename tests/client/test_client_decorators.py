@@ -398,7 +398,7 @@ async def test_a_nested_wait_that_can_end_is_not_refused(flavor, etcd):
 
     async with flavor.connect(etcd.endpoints) as client:
         limited, lock = client.lock("l", timeout=0), client.lock("l")
-        with pytest.raises(LockTimeout, match=r"^the lock b'l' is still held$"):
+        with pytest.raises(LockTimeout, match=r"^the lock b'l' is still held by '.+'$"):
             await decorating(limited)(call)(partial(decorating(limited)(call), None))
         assert await decorating(lock)(call)(partial(lock.acquire, blocking=False)) is False
 

@@ -33,9 +33,8 @@ async def test_a_typo_keeps_the_value_until_it_is_corrected_or_deleted(flavor, c
                 assert await after(client.put("k", "4")) == (4, [])
                 assert await after(client.put("k", "5,")) == (4, [b"5,"])
                 assert await after(client.delete("k")) == (None, [])
-                with pytest.raises(InvalidValue, match="the value of b'k' is not a int"):
-                    await after(client.put("k", "6,"))
-    assert (caplog.text.count("keeps the last valid value"), caplog.text.count("has no valid value")) == (3, 2)
+                assert await after(client.put("k", "6,")) == (None, [b"6,"])
+    assert [caplog.text.count(text) for text in ("keeps the last valid", "has no valid value", "omits")] == [3, 1, 1]
 
 
 @pytest.mark.slow(quick_cases=1)
@@ -47,7 +46,7 @@ async def test_only_reading_the_value_of_a_key_that_was_never_valid_raises(flavo
             await client.put("good", 2)
             async with client.mirror("", prefix=True, value_type=int) as entered:
                 mirror = getattr(entered, "target", entered)
-                assert ([*mirror], [*mirror.keys()], mirror["good"]) == ([b"bad", b"good"], [b"bad", b"good"], 2)
+                assert ([*mirror], [*mirror.keys()], mirror["good"]) == (["bad", "good"], ["bad", "good"], 2)
                 assert mirror.pair("bad").value == b"1,"
                 for read in (lambda one: one["bad"], lambda one: one.get("bad", 0), dict, lambda one: [*one.values()]):
                     for contents in (mirror, mirror.snapshot()):
@@ -55,10 +54,10 @@ async def test_only_reading_the_value_of_a_key_that_was_never_valid_raises(flavo
                             read(contents)
                         assert (caught.value.key, caught.value.value) == (b"bad", b"1,")
             async with client.mirror("", prefix=True, value_type=int, keep_last_valid=False) as mirror:
-                assert dict(mirror.items()) == {b"good": 2}
+                assert dict(mirror.items()) == {"good": 2}
                 await client.put("good", "2,")
                 await mirror.wait_synced()
-                assert (dict(mirror.items()), set(mirror.errors)) == ({}, {b"bad", b"good"})
+                assert (dict(mirror.items()), set(mirror.errors)) == ({}, {"bad", "good"})
 
 
 async def test_a_reload_keeps_the_values_of_keys_that_were_never_deleted(autojump_clock):
@@ -85,7 +84,5 @@ async def test_a_reload_keeps_the_values_of_keys_that_were_never_deleted(autojum
             await etcd.compact()
             is_cut = False
             await mirror.wait_synced()
-            assert (len(mirror), mirror["before"], mirror["during"]) == (3, 1, 1)
-            with pytest.raises(InvalidValue):
-                mirror["recreated"]
-            assert set(mirror.errors) == {b"before", b"during", b"recreated"}
+            assert (len(mirror), mirror["before"], mirror["during"]) == (2, 1, 1)
+            assert set(mirror.errors) == {"before", "during", "recreated"}

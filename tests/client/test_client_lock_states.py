@@ -214,6 +214,31 @@ async def test_a_caller_whose_lock_was_lost_cannot_use_or_release_the_lock_of_it
         steps.append("checked")
 
 
+@pytest.mark.parametrize("through", [partial(asyncio.wait_for, timeout=PATIENCE_SECONDS), asyncio.shield])
+def test_a_task_remains_the_caller_if_another_task_runs_its_call(etcd, through):
+    async def main():
+        async def succeed():
+            assert await through(lock.acquire())
+            has_acquired.set()
+            await may_release.wait()
+            assert await guard(lock, client)
+            await through(lock.release())
+
+        async with FLAVORS["asyncio"].connect(etcd.endpoints) as client:
+            lock, has_acquired, may_release = client.lock(next(NAMES), ttl=TTL), asyncio.Event(), asyncio.Event()
+            assert await through(lock.acquire())
+            await client.delete(lock.key)
+            successor = asyncio.create_task(succeed())
+            await has_acquired.wait()
+            assert not await guard(lock, client)
+            assert await outcome(through(lock.release())) is LeaseLost
+            may_release.set()
+            await successor
+            assert lock.state == "free"
+
+    asyncio.run(main())
+
+
 def test_a_lost_lock_can_be_acquired_again_through_wait_for(etcd):
     async def main():
         async with FLAVORS["asyncio"].connect(etcd.endpoints) as client:

@@ -57,7 +57,7 @@ async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -
             ends = [trio.Event() for _ in followers]
             for number, follower in enumerate(followers):  # the last one is slow, and falls behind
                 faults.start_soon(follower.run, client, start, ends[number], 0.02 * number)
-            async with client.mirror("k/", prefix=True) as mirror:
+            async with client.mirror(b"k/", prefix=True) as mirror:
                 faults.start_soon(disturb, cluster, followers, random)
                 for number in range(TRANSACTIONS):
                     await write(client, str(number))

@@ -56,7 +56,7 @@ async def test_watch_events_can_be_grouped_by_revision(autojump_clock: MockClock
         assert [event.is_delete for event in await anext(revisions)] == [True, True]
 
 
-@pytest.mark.parametrize(("view", "expected"), [("items", [(b"a", b"1"), (b"b", b"2")]), ("values", [b"1", b"2"])])
+@pytest.mark.parametrize(("view", "expected"), [("items", [("a", b"1"), ("b", b"2")]), ("values", [b"1", b"2"])])
 async def test_a_loop_over_a_mirror_may_await_while_a_key_is_deleted(
     autojump_clock: MockClock, view: str, expected: list[object]
 ) -> None:
@@ -78,14 +78,14 @@ async def test_a_mirror_stays_in_sync_through_a_cluster_restart_and_a_compaction
         await client.put("c/a", "1")
         await client.put("elsewhere", "1")
         async with client.mirror("c/", prefix=True) as mirror:
-            assert dict(mirror) == {b"c/a": b"1"}
+            assert dict(mirror) == {"c/a": b"1"}
             assert mirror["c/a"] == b"1"
             assert "c/a" in mirror
             assert mirror.pair("c/a").version == 1
             seen = mirror.revision
             await client.txn(success=[etcd.put_op("c/b", "2"), etcd.delete_op("c/a")])
             assert await mirror.wait_changed(since=seen) == seen + 1
-            assert dict(mirror) == {b"c/b": b"2"}
+            assert dict(mirror) == {"c/b": b"2"}
 
             for member in cluster.members:  # history is compacted while the watch is disconnected
                 await member.kill()
@@ -103,7 +103,7 @@ async def test_a_mirror_stays_in_sync_through_a_cluster_restart_and_a_compaction
                 assert written.header is not None
                 await client.compact(written.header.revision)
                 await mirror.wait_changed(since=seen)
-            assert dict(mirror) == {b"c/b": b"2", b"c/c": b"3"}
+            assert dict(mirror) == {"c/b": b"2", "c/c": b"3"}
 
 
 async def test_a_mirror_survives_a_compaction_during_the_initial_range_scan(autojump_clock: MockClock) -> None:
@@ -125,7 +125,26 @@ async def test_a_mirror_survives_a_compaction_during_the_initial_range_scan(auto
             read=lambda: Scan(get=get, request=request, page_size=2),
             watch=lambda revision: client.watch("c/", prefix=True, start_revision=revision),
         ).open() as mirror:
-            assert dict(mirror) == {b"c/0": b"2", b"c/1": b"1", b"c/2": b"1"}
+            assert dict(mirror) == {"c/0": b"2", "c/1": b"1", "c/2": b"1"}
+
+
+async def test_a_mirrors_keys_have_the_type_of_its_prefix(autojump_clock: MockClock) -> None:
+    async with MemoryCluster(1) as cluster:
+        client = cluster.client
+        await client.txn(success=[etcd.put_op(b"c/\xff", "1"), etcd.put_op("c/é", "x")])
+        async with (
+            client.mirror("c/", prefix=True, value_type=int) as text,
+            client.mirror(b"c/", prefix=True, value_type=int) as raw,
+        ):
+            assert ([*text], [*text.errors]) == (["c/é", "c/\udcff"], ["c/é"])
+            assert ([*raw], [*raw.errors]) == (["c/é".encode(), b"c/\xff"], ["c/é".encode()])
+            for mirror in (text, raw, text.snapshot(), raw.snapshot()):
+                assert (mirror["c/\udcff"], mirror[b"c/\xff"], mirror.pair("c/\udcff").key) == (1, 1, b"c/\xff")
+                assert mirror.errors["c/é"] is mirror.errors["c/é".encode()]
+            for key in text:
+                assert await client.delete(key)
+            await text.wait_synced()
+            assert (len(text), text.errors) == (0, {})
 
 
 async def test_an_exception_inside_a_mirror_context_propagates_unchanged(autojump_clock: MockClock) -> None:

@@ -64,7 +64,7 @@ def test_a_mirror_is_current_in_every_loop_and_outside_of_any(opened, wait):
     async def write(value):
         async with asyncio.timeout(10):
             await wait(mirror, (await client.put("k", value)).header.revision)
-        assert dict(mirror) == {b"k": value}
+        assert dict(mirror) == {"k": value}
 
     for value in (b"1", b"2"):
         asyncio.run(write(value))

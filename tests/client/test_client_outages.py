@@ -191,7 +191,7 @@ def fork(child):
     assert os.waitpid(pid, 0)[1] == 0
 
 def during_the_outage():
-    assert (dict(mirror), mirror.is_stale) == ({b"k": b"before"}, True)
+    assert (dict(mirror), mirror.is_stale) == ({"k": b"before"}, True)
     assert 0 < mirror.seconds_since_contact < 600
     assert lock.lost
     try:

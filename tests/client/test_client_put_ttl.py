@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from tests.client.flavors import for_each_client
 from trioetcd.client import EtcdError, KeyNotFound, put_op
@@ -24,6 +25,38 @@ async def test_a_key_outlasts_its_client_and_expires_unless_it_is_rewritten(flav
         with etcd.connect() as reader:
             left = {pair.key: pair.value for pair in reader.scan("", prefix=True)}
         assert left == {b"n/extended": b"old", b"n/permanent": b"new"}
+
+
+async def test_a_repeated_put_renews_its_lease_or_replaces_one_that_has_ended(autojump_clock):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        await client.put("k", "outside", ttl=6)
+        for _ in range(3):
+            await client.namespace("n/").put("k", "inside", ttl=6)
+            await trio.sleep(4)
+        assert (await client.get_value("k"), await client.get_value("n/k")) == (None, b"inside")
+        assert len((await client.leases()).leases) == 1
+        await client.put("k", "again", ttl=6)
+        await trio.sleep(4)
+        assert (await client.get_value("k"), await client.get_value("n/k")) == (b"again", None)
+
+
+async def test_puts_that_keep_failing_do_not_keep_the_old_value_alive(autojump_clock):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        await client.put("k", "old", ttl=6)
+        for _ in range(3):
+            with pytest.raises(EtcdError, match="value is provided"):
+                await client.put("k", "new", ttl=6, ignore_value=True)
+            assert len((await client.leases()).leases) <= 1
+            await trio.sleep(3)
+        assert await client.get_value("k") is None
+
+
+async def test_only_the_latest_leases_are_remembered(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trioetcd.client.operations.calls.TTL_LEASES_MAX", 2)
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        for key in "abacab":
+            await client.put(key, ttl=600)
+        assert len((await client.leases()).leases) == 4
 
 
 async def test_a_refused_put_leaves_no_key_and_no_lease(autojump_clock):

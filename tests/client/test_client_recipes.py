@@ -306,7 +306,7 @@ async def test_a_namespace_is_an_isolated_key_space(autojump_clock: MockClock) -
             seen = mirror.revision
             await outside.put("app/deeper/k", "4")
             await mirror.wait_changed(since=seen)
-            assert dict(mirror) == {b"k": b"4"}
+            assert dict(mirror) == {"k": b"4"}
         assert (await inside.delete("", prefix=True)).deleted == 2
         assert [pair.key for pair in (await outside.get("", prefix=True)).kvs] == [b"ap", b"b"]
 

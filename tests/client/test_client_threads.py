@@ -41,7 +41,7 @@ def test_blocking_calls_and_streams_work(client: blocking.Client) -> None:
         client.txn(success=[trio_api.put_op("k/1", "b"), trio_api.put_op("k/2", "b")])
         assert [event.key for event in next(watch.revisions())] == [b"k/1", b"k/2"]
         assert mirror.wait_changed(since=seen) == watch.next_revision - 1
-        assert dict(mirror) == {b"k/1": b"b", b"k/2": b"b"}
+        assert dict(mirror) == {"k/1": b"b", "k/2": b"b"}
         assert "k/1" in mirror
     with client.snapshot() as pieces:
         assert sum(map(len, pieces)) > 32

@@ -148,7 +148,7 @@ async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mir
         async with client.mirror("k/", prefix=True, value_type=Job, keep_last_valid=False) as mirror:
             await client.put("k/late", bad)
             await mirror.wait_synced()
-            assert dict(mirror.snapshot()) == {b"k/good": Job("a")}
+            assert dict(mirror.snapshot()) == {"k/good": Job("a")}
             assert [(error.key, error.value) for error in mirror.errors.values()] == [
                 (b"k/early", bad),
                 (b"k/late", bad),

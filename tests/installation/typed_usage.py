@@ -25,8 +25,8 @@ async def with_asyncio() -> None:
             assert_type(mirror.get("text"), bytes | None)
             assert_type(mirror.get("text", b""), bytes)
             assert_type("text" in mirror, bool)
-            assert_type(dict(mirror), dict[bytes, bytes])
-            assert_type([*mirror.snapshot().items()], list[tuple[bytes, bytes]])
+            assert_type(dict(mirror), dict[str, bytes])
+            assert_type([*mirror.snapshot().items()], list[tuple[str, bytes]])
             async for events in watch.revisions():
                 assert_type(events, list[m.Event])
 

@@ -130,7 +130,7 @@ class LeaseLost(EtcdError):
 
 
 class LockTimeout(EtcdError):
-    """The lock was still held when the timeout expired. Its holder may be the same client, or even the caller."""
+    """The lock was still held when the timeout expired. The message names its owner, which may be the caller."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.DEADLINE_EXCEEDED, message)

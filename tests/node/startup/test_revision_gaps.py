@@ -77,7 +77,7 @@ async def test_a_mirror_drops_the_lost_keys_although_the_revision_has_caught_up(
         for number in range(5):
             await cluster.members[0].client.put(f"app/new{number}", "")
         await trio.sleep(30)
-        assert sorted(mirror) == [b"app/kept", *(b"app/new%d" % number for number in range(5))]
+        assert sorted(mirror) == ["app/kept", *(f"app/new{number}" for number in range(5))]
 
 
 async def test_a_new_member_learns_of_the_gap(autojump_clock, tmp_path, how):

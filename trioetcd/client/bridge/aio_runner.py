@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
+import sys
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from contextvars import Context
 from enum import Enum, auto
@@ -31,6 +33,7 @@ from trioetcd.client.bridge.facade import (
 )
 from trioetcd.client.bridge.thread import Handle, Hold, TrioThread, Work
 from trioetcd.client.decorators import F, Resumable, decorate
+from trioetcd.client.operations.keys import K
 from trioetcd.client.operations.values import V
 from trioetcd.client.recipes.lock_attempt import REENTERED
 from trioetcd.client.recipes.mirror import Changes, Contents
@@ -432,16 +435,34 @@ class LeaseBase(LeaseFacade[Runner]):
         return Loss(self.runner, self._handle)
 
 
+def returns_coroutine(function: F) -> F:
+    """Make `inspect.iscoroutinefunction` accept a plain function, so that mocks and frameworks await its result."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:  # since 3.11, an instruction creates a coroutine, and this flag only describes the code
+        function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
+    return function
+
+
 class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]], Resumable):
-    async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:  # noqa: FBT001, FBT002
+    # These two note their caller at once, because `wait_for`, `shield` and `gather` run a coroutine in another task.
+
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, bool]:  # noqa: FBT001, FBT002
+        return self._acquire(self.runner.actor(), blocking=blocking, timeout=timeout)
+
+    def release(self) -> Coroutine[Any, Any, None]:
+        return self._release(self.runner.actor())
+
+    async def _acquire(self, caller: Actor, *, blocking: bool, timeout: float | None) -> bool:
         acquisition = self._prepare(self.runner.block_of, is_block=False, blocking=blocking, timeout=timeout)
+        acquisition.caller = caller
         with suppress(trio_api.LockTimeout), self._acquiring(acquisition):
             await self.runner.enter(acquisition.hold)
             return True
         return False
 
-    async def release(self) -> None:
-        with self._releasing(is_block=False) as acquisition:
+    async def _release(self, caller: Actor) -> None:
+        with self._releasing(is_block=False, caller=caller) as acquisition:
             if acquisition is not None:
                 await self.runner.leave(acquisition.hold, _Ending.COMPLETED)
                 acquisition.hold.result.get()
@@ -476,12 +497,12 @@ class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]]
         return nullcontext() if acquisition is None else acquisition.resuming(closes=closes)
 
 
-class MirrorBase(MirrorFacade[Runner, V]):
+class MirrorBase(MirrorFacade[Runner, V, K]):
     """Updates are applied in the asyncio loop, so a task sees a single revision between two awaits."""
 
-    def __init__(self, runner: Runner, inner: Handle[trio_api.Mirror[V]]) -> None:
+    def __init__(self, runner: Runner, inner: Handle[trio_api.Mirror[V, K]]) -> None:
         super().__init__(runner, inner)
-        self._replicas: dict[weakref.ref[asyncio.AbstractEventLoop], Contents[V]] = {}
+        self._replicas: dict[weakref.ref[asyncio.AbstractEventLoop], Contents[V, K]] = {}
         """The references are weak, because a loop that is dropped unclosed keeps its descriptors until it is freed."""
 
     def changes(self) -> Items[int]:
@@ -505,11 +526,11 @@ class MirrorBase(MirrorFacade[Runner, V]):
         self._listing.items.clear()
         update()
 
-    def _contents(self) -> Contents[V]:
+    def _contents(self) -> Contents[V, K]:
         super()._contents()
         return self._replica()
 
-    def _replica(self) -> Contents[V]:
+    def _replica(self) -> Contents[V, K]:
         """Return the copy that the running loop updates. The loop that opened the mirror may be idle."""
         mirror = self._handle.value
         try:

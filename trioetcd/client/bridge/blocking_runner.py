@@ -33,6 +33,7 @@ from trioetcd.client.bridge.facade import (
 from trioetcd.client.bridge.thread import Handle, Hold, TrioThread, Work, current_thread
 from trioetcd.client.decorators import F, decorate
 from trioetcd.client.misuse import NotAsync
+from trioetcd.client.operations.keys import K
 from trioetcd.client.operations.values import V
 from trioetcd.client.recipes.mirror import Follower
 from trioetcd.client.recipes.transaction import Attempts
@@ -157,21 +158,21 @@ class Runner(Waiter):
 
     def mirror(
         self,
-        follower: Callable[[], Follower[V]],
-        facade: Callable[[Runner, Handle[trio_api.Mirror[V]]], R],
+        follower: Callable[[], Follower[V, K]],
+        facade: Callable[[Runner, Handle[trio_api.Mirror[V, K]]], R],
     ) -> AbstractContextManager[R]:
         """Like `block`, for a mirror, which continues in a forked child."""
         return FacadeBlock(lambda: self.hold(follower().open()), partial(self._stay_in_mirror, follower, facade))
 
     def _stay_in_mirror(
         self,
-        follower: Callable[[], Follower[V]],
-        facade: Callable[[Runner, Handle[trio_api.Mirror[V]]], R],
-        block: HoldBlock[trio_api.Mirror[V]],
+        follower: Callable[[], Follower[V, K]],
+        facade: Callable[[Runner, Handle[trio_api.Mirror[V, K]]], R],
+        block: HoldBlock[trio_api.Mirror[V, K]],
     ) -> Generator[R]:
-        reopened: list[HoldBlock[trio_api.Mirror[V]]] = []
+        reopened: list[HoldBlock[trio_api.Mirror[V, K]]] = []
 
-        def reopen() -> Handle[trio_api.Mirror[V]]:
+        def reopen() -> Handle[trio_api.Mirror[V, K]]:
             if has_exited:
                 return Handle(hold.entered().closed_copy())
             seconds = _RELOAD_SECONDS if self.seconds is None else min(self.seconds, _RELOAD_SECONDS)
@@ -387,7 +388,7 @@ class NamedLockBase(NamedLockFacade[Runner, HoldBlock[trio_api.Lock]], NotAsync)
         return decorate(function, self._copy, is_async=False)
 
 
-class MirrorBase(MirrorFacade[Runner, V]):
+class MirrorBase(MirrorFacade[Runner, V, K]):
     """It can change between any two reads. `snapshot()`, `items()` and `dict(mirror)` each return a single revision."""
 
     def changes(self) -> Items[int]:
@@ -405,7 +406,7 @@ class MirrorBase(MirrorFacade[Runner, V]):
 
 
 class _Changes(Items[int]):
-    def __init__(self, mirror: MirrorBase[Any]) -> None:
+    def __init__(self, mirror: MirrorBase[Any, Any]) -> None:
         super().__init__(mirror.runner, mirror._derive(trio_api.Mirror.changes))  # noqa: SLF001 # the mirror's own iterator
         self._mirror = mirror
 

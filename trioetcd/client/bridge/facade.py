@@ -11,14 +11,15 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar
 
 from trioetcd import client as trio_api
 from trioetcd.api import messages as m
 from trioetcd.client.blocks import Actor, Closed
 from trioetcd.client.bridge.caller_tasks import is_in_task
 from trioetcd.client.bridge.thread import Handle, Hold, TrioThread
-from trioetcd.client.operations.keys import Text, TextDict, TextMapping
+from trioetcd.client.operations.keys import K, Text, TextDict, TextMapping
 from trioetcd.client.operations.values import V, Value, encode_value
 from trioetcd.client.recipes.key_queue import Ownership
 from trioetcd.client.recipes.lock_attempt import Attempt
@@ -190,17 +191,20 @@ class _Listing(threading.local):
     """The keys of this thread's last `keys()` call that have not been looked up yet, each with its snapshot."""
 
     def __init__(self) -> None:
-        self.items: deque[tuple[bytes, Contents[Any]]] = deque()
+        self.items: deque[tuple[Text, Contents[Any, Any]]] = deque()
 
 
-class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V]], TextMapping[V]):
+class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V, K]], TextMapping[V, K]):
     """A mirror that any thread can read."""
 
-    def __init__(self, runner: RunnerT, inner: Handle[trio_api.Mirror[V]]) -> None:
+    if not TYPE_CHECKING:  # `Generic` would refuse `Mirror[Settings]`, because type variables have defaults from 3.13
+        __class_getitem__ = classmethod(GenericAlias)
+
+    def __init__(self, runner: RunnerT, inner: Handle[trio_api.Mirror[V, K]]) -> None:
         super().__init__(runner, inner)
         self._listing = _Listing()
 
-    def _contents(self) -> Contents[V]:
+    def _contents(self) -> Contents[V, K]:
         """Return the current contents. Raises the error that stopped the mirror, instead of returning stale data."""
         self._listing.items.clear()
         handle = self._handle.current()
@@ -208,7 +212,7 @@ class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V]], TextMapping[V]):
             raise handle.hold.result.error.with_traceback(None)
         return handle.value
 
-    def keys(self) -> KeysView[bytes]:
+    def keys(self) -> KeysView[K]:
         # `dict(mirror)` and `{**mirror}` call `keys()` and then look up each key object in order. Serving exactly that
         # sequence from one snapshot makes them atomic. Any other read discards the snapshot.
         snapshot = self.snapshot()
@@ -225,13 +229,13 @@ class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V]], TextMapping[V]):
     def __contains__(self, key: object) -> bool:
         return key in self._contents()
 
-    def __iter__(self) -> Iterator[bytes]:
+    def __iter__(self) -> Iterator[K]:
         return iter(self._contents())
 
     def __len__(self) -> int:
         return len(self._contents())
 
-    def items(self) -> ItemsView[bytes, V]:
+    def items(self) -> ItemsView[K, V]:
         return self.snapshot().items()
 
     def values(self) -> ValuesView[V]:
@@ -243,7 +247,7 @@ class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V]], TextMapping[V]):
         return self._contents().revision
 
     @property
-    def errors(self) -> TextDict[trio_api.InvalidValue]:
+    def errors(self) -> TextDict[trio_api.InvalidValue, K]:
         """The keys whose current values do not decode."""
         return self._contents().errors
 
@@ -251,7 +255,7 @@ class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V]], TextMapping[V]):
         """Return a key with the revisions, version and lease of its value in the mapping. Raises KeyError."""
         return self._contents().pair(key)
 
-    def snapshot(self) -> Contents[V]:
+    def snapshot(self) -> Contents[V, K]:
         """Return a copy that stays at the current revision."""
         return self._contents().snapshot()
 
@@ -405,13 +409,13 @@ class NamedLockFacade(Facade[RunnerT, trio_api.NamedLock], Generic[RunnerT, C]):
         return self._by_process.setdefault(os.getpid(), Acquisitions()).acquiring(acquisition)
 
     @contextmanager
-    def _releasing(self, *, is_block: bool) -> Iterator[ThreadAcquisition[C] | None]:
+    def _releasing(self, *, is_block: bool, caller: Actor | None = None) -> Iterator[ThreadAcquisition[C] | None]:
         """Yield None if the lock belongs to the parent process."""
         own = self._acquisitions
         if own.newest is None and self._by_process.keys() - {os.getpid()}:
             yield None
         else:
-            with own.releasing(self.runner.actor, is_block=is_block) as acquisition:
+            with own.releasing(lambda: caller or self.runner.actor(), is_block=is_block) as acquisition:
                 yield acquisition
 
 

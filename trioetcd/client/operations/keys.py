@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, KeysView, Mapping
 from enum import IntEnum
-from typing import Any, Final, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar, overload
 
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import signed_lease_id
@@ -16,6 +16,15 @@ E = TypeVar("E", bound=IntEnum)
 
 Text = bytes | str
 """A key or a value. A `str` is encoded as UTF-8."""
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    K = typing_extensions.TypeVar("K", bound=Text, default=str)  # the type of a mirror's keys
+else:
+    K = TypeVar("K")
+AnyText = TypeVar("AnyText", str, bytes, Text)
+"""Unlike `K`, it makes a subclass such as a `StrEnum` count as `str`."""
 
 
 class HasLeaseId(Protocol):
@@ -40,10 +49,17 @@ def to_bytes(text: Text) -> bytes:
     if type(given) is bytes:  # the common case, and much cheaper than the union check below
         return given
     if isinstance(given, str):
-        return given.encode()
+        return given.encode("utf-8", "surrogateescape")  # as in the keys of a mirror
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     raise TypeError(f"expected bytes or str for a key or a value, not {text!r:.60}")
+
+
+def to_key(key: Text, *, is_text: bool) -> Any:
+    """Convert a key to the type of a mapping's keys. Bytes that are not UTF-8 become surrogates, as in file names."""
+    if not is_text:
+        return to_bytes(key)
+    return key if type(key) is str else to_bytes(key).decode("utf-8", "surrogateescape")
 
 
 def to_int(number: int, name: str) -> int:
@@ -96,16 +112,18 @@ def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes
     return start, b"" if range_end is None else to_bytes(range_end)
 
 
-class TextMapping(Mapping[Any, V]):  # with `bytes` keys, mypy would reject `"text" in mapping`
-    """A mapping whose keys are bytes, and may also be given as text."""
+class TextMapping(
+    Mapping[Any, V], Generic[V, K]
+):  # with `K` keys, mypy would reject the other type in `key in mapping`
+    """A mapping whose keys may be given as text or as bytes."""
 
     @abstractmethod
-    def __iter__(self) -> Iterator[bytes]: ...
+    def __iter__(self) -> Iterator[K]: ...
 
-    def keys(self) -> KeysView[bytes]:
+    def keys(self) -> KeysView[K]:
         return KeysView(self)
 
-    def items(self) -> ItemsView[bytes, V]:
+    def items(self) -> ItemsView[K, V]:
         return ItemsView(self)
 
     @abstractmethod
@@ -123,14 +141,14 @@ class TextMapping(Mapping[Any, V]):  # with `bytes` keys, mypy would reject `"te
             return default
 
 
-class TextDict(dict[bytes, V]):
-    """A dictionary whose keys are bytes, and may also be looked up as text."""
+class TextDict(dict[K, V], Generic[V, K]):
+    """A dictionary whose keys all have one type, and may be looked up as text or as bytes."""
 
     def __contains__(self, key: object) -> bool:
-        return super().__contains__(_as_key(key))
+        return super().__contains__(self._as_key(key))
 
     def __getitem__(self, key: Text) -> V:
-        return super().__getitem__(_as_key(key))
+        return super().__getitem__(self._as_key(key))
 
     @overload
     def get(self, key: Text, default: None = None, /) -> V | None: ...
@@ -139,8 +157,8 @@ class TextDict(dict[bytes, V]):
     @overload
     def get(self, key: Text, default: T, /) -> V | T: ...
     def get(self, key: Text, default: object = None, /) -> object:
-        return super().get(_as_key(key), default)
+        return super().get(self._as_key(key), default)
 
-
-def _as_key(key: object) -> Any:
-    return to_bytes(key) if isinstance(key, str) else key
+    def _as_key(self, key: object) -> Any:
+        is_text = isinstance(next(iter(self), None), str)
+        return to_key(key, is_text=is_text) if isinstance(key, str | bytes) else key

@@ -22,6 +22,10 @@ from trioetcd.client.transport.spare import Spare
 T = TypeVar("T")
 
 
+class GuardKey(bytes):
+    """The key of a lock's guard. It already has the prefix of the lock's namespace, so it is valid in every view."""
+
+
 class Namespace:
     """A `Caller` that confines requests to the keys under a prefix."""
 
@@ -107,7 +111,7 @@ class Namespace:
 
     def _txn(self, request: m.TxnRequest) -> m.TxnRequest:
         return m.TxnRequest(
-            compare=[self._range(compare) for compare in request.compare],
+            compare=[one if isinstance(one.key, GuardKey) else self._range(one) for one in request.compare],
             success=[self._op(op) for op in request.success],
             failure=[self._op(op) for op in request.failure],
         )

@@ -30,7 +30,7 @@ class Barrier:
         released that long after this process dies. A restarted process should therefore call `wait` first. If the lease
         is lost or the key is deleted, the block is cancelled and LeaseLost is raised.
         """
-        async with self._calls.lease(ttl) as lease:
+        async with self._calls._lease_for("the barrier", self._key, ttl) as lease:  # noqa: SLF001 # the client's own recipe
             created = await self._calls.txn(
                 compare=[create_revision_of(self._key) == 0], success=[put_op(self._key, b"", lease=lease)]
             )

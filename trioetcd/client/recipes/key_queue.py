@@ -14,6 +14,7 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from operator import attrgetter
 from random import Random
@@ -26,6 +27,7 @@ from trioetcd.client.errors import Compacted, LeaseLost, LockTimeout
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.keys import Text, prefix_end, to_bytes
 from trioetcd.client.operations.lease import Lease
+from trioetcd.client.operations.namespace import GuardKey
 from trioetcd.client.operations.txn import create_revision_of, get_op, put_op
 from trioetcd.client.operations.values import Value
 from trioetcd.client.recipes.deletions import abandon_if_deleted, is_detached, read_key, revision_of, wait_deleted
@@ -39,6 +41,7 @@ _LEASE_ID: Final = re.compile(rb"-?(?:[1-9a-f][0-9a-f]{0,15})?")
 """Matches as much of a name as could be the start of a lease ID."""
 _PAGE_SIZES: Final = (64, 4096)  # the first and the largest
 _POLL_SECONDS: Final = 0.5
+_OWNER_BYTES_MAX: Final = 300
 _CREATED: Final = attrgetter("create_revision")
 
 
@@ -48,11 +51,12 @@ class Place(NamedTuple):
     key: bytes
     revision: int
     lease: int
+    namespace: bytes = b""
 
     @property
     def guard(self) -> m.Compare:
         """A comparison that holds until the key is deleted."""
-        return create_revision_of(self.key) == self.revision
+        return replace(create_revision_of(self.key) == self.revision, key=GuardKey(self.namespace + self.key))
 
     def is_among(self, found: m.RangeResponse) -> bool:
         return any(pair.key == self.key and pair.create_revision == self.revision for pair in found.kvs)
@@ -97,6 +101,7 @@ class KeyQueue:
         self.prefix = to_bytes(name) + b"/"
         self.name = to_bytes(name)
         self._start, self._end = self.prefix + b"-", self.prefix + b"g"  # the range of all possible waiters
+        self._by = " by"  # introduces the owner of the oldest candidate
         self.channel = channel
         self._calls = Calls(channel=channel, random=random)
         self._random = random
@@ -112,7 +117,8 @@ class KeyQueue:
         found = await self.persist(self.candidates)
         while ahead := [pair for pair in found.kvs if pair.create_revision < place.revision]:
             if trio.current_time() >= deadline:
-                raise LockTimeout(f"the lock {self.name!r} is still held")
+                owner = min(ahead, key=_CREATED).value[:_OWNER_BYTES_MAX].decode(errors="replace")
+                raise LockTimeout(f"the lock {self.name!r} is still held" + (f"{self._by} {owner!r}" if owner else ""))
             with trio.move_on_at(deadline):
                 await self._wait_gone(max(ahead, key=_CREATED), seen_at=revision_of(found))
             found = await self.persist(self.candidates)
@@ -191,7 +197,7 @@ class KeyQueue:
         response = await self.persist(lambda: self._txn(request))
         found = response.responses[-1].response_range
         assert found is not None, "the last part of both branches is a range"
-        return Place(key, found.kvs[0].create_revision, lease)
+        return Place(key, found.kvs[0].create_revision, lease, self.channel.prefix)
 
     async def _txn(self, request: m.TxnRequest) -> m.TxnResponse:
         return await self.channel.call(request, m.TxnResponse)

@@ -66,6 +66,7 @@ class SharedKeyQueue(KeyQueue):
         self._entry = writers if writes else readers
         self._candidates = (readers, writers) if writes else (writers,)
         self._start, self._end = self._candidates[0], prefix_end(writers)
+        self._by = " by" if writes else " or awaited by the writer"  # a reader does not see the other readers
 
     def is_candidate(self, pair: m.KeyValue) -> bool:
         """Return True if the key conflicts with ours. Only the prefix is checked: other clients use other suffixes."""

@@ -64,7 +64,7 @@ class Registration:
         backoff = Backoff(self._random)
         while True:
             try:
-                async with self._calls.lease(self._ttl) as lease:
+                async with self._calls._lease_for("the registration", self._key, self._ttl) as lease:  # noqa: SLF001 # the client's own recipe
                     self._lease = lease
                     while True:
                         revision = await self._write(lease)

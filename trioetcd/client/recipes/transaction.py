@@ -2,22 +2,27 @@
 
 All reads use the revision of the first read. Writes are buffered until the function returns, then committed atomically
 if no key that was read or written has changed. Otherwise the function runs again.
+
+The caller's own comparisons are part of the commit. Its failure branch repeats each, to tell them from a conflict.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
 from typing import TypeVar
 
 import trio
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import Code
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Closed
-from trioetcd.client.errors import Compacted
+from trioetcd.client.errors import Compacted, EtcdError, FailedPrecondition, LeaseLost
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.keys import LeaseId, Text, to_bytes
-from trioetcd.client.operations.txn import delete_op, mod_revision_of, put_op
+from trioetcd.client.operations.namespace import GuardKey
+from trioetcd.client.operations.txn import delete_op, mod_revision_of, put_op, txn_op, txn_request
 from trioetcd.client.operations.values import V, Value, check_value_type, decode_value, encode_value
 from trioetcd.client.recipes.deletions import revision_of
 
@@ -65,17 +70,30 @@ class Transaction:
         """Delete a key when the transaction commits."""
         self._buffer(key, None, delete_op(key))
 
-    async def commit(self) -> bool:
-        """Apply the buffered writes atomically. Return False on a conflict."""
+    async def commit(self, required: Sequence[m.Compare] = ()) -> bool:
+        """Apply the buffered writes atomically. Return False on a conflict, and raise if one of `required` is false."""
         self._is_closed = True
+        if not (self._written or required):
+            return True
+        response = await self._calls.txn(
+            compare=[*required, *self._unchanged()],
+            success=[op for _, op in self._written.values()],
+            failure=[txn_op(m.TxnRequest(compare=[one])) for one in required],
+        )
+        if not response.succeeded:
+            for one, result in zip(required, response.responses, strict=True):
+                if not result.response_txn.succeeded:
+                    raise _error_of(one)
+        return response.succeeded
+
+    def _unchanged(self) -> list[m.Compare]:
         if not self._written:
-            return True  # reads at a single revision are already consistent
+            return []  # reads at a single revision are already consistent
         compare = [mod_revision_of(key) == (pair.mod_revision if pair else 0) for key, pair in self._seen.items()]
         if self._revision:
             unread = self._written.keys() - self._seen.keys()
             compare += [mod_revision_of(key) < self._revision + 1 for key in sorted(unread)]
-        writes = [op for _, op in self._written.values()]
-        return (await self._calls.txn(compare=compare, success=writes)).succeeded
+        return compare
 
     async def _read(self, key: bytes) -> None:
         try:
@@ -92,11 +110,20 @@ class Transaction:
         self._written[to_bytes(key)] = (value, op)
 
 
+def _error_of(failed: m.Compare) -> EtcdError:
+    """A guard raises what its block would, so that the error does not depend on which notices the loss first."""
+    if isinstance(failed.key, GuardKey):
+        return LeaseLost(f"the transaction was not committed, because the lock or leadership {failed.key!r} has ended")
+    message = f"the transaction was not committed, because the comparison of {failed.key!r} is false"
+    return FailedPrecondition(Code.FAILED_PRECONDITION, message)
+
+
 class Attempts:
     """Creates and commits the attempts of one transaction, with backoff between conflicts."""
 
-    def __init__(self, calls: Calls, random: Random) -> None:
+    def __init__(self, calls: Calls, random: Random, compare: Sequence[m.Compare]) -> None:
         self._calls = calls
+        self._required = txn_request(compare, (), ()).compare
         self._backoff = Backoff(random)
 
     def begin(self) -> Transaction:
@@ -110,7 +137,7 @@ class Attempts:
 
     async def commit(self, transaction: Transaction) -> bool:
         """Commit an attempt. On a conflict, back off and return False."""
-        is_done = await transaction.commit()
+        is_done = await transaction.commit(self._required)
         if not is_done:
             await trio.sleep(self._backoff.next_seconds())
         return is_done

@@ -29,7 +29,7 @@ from trioetcd.client.errors import EtcdError
 from trioetcd.client.log import LOGGER
 from trioetcd.client.transport import NoGrpc
 from trioetcd.client.transport.methods import METHODS, Method
-from trioetcd.client.transport.probe import DENIED, NotPassed, Outcome, Send, probe
+from trioetcd.client.transport.probe import DENIED, NotPassed, Outcome, Proxied, Send, probe
 from trioetcd.client.transport.stalls import move_on_after_running
 
 _SEARCH_SECONDS: Final = 8.0
@@ -148,7 +148,8 @@ class MemberSearch:
             self._end(Verdict.SERVED)
         else:
             self.reached.append(outcome)
-            if outcome == self._member_id or not (outcome and self._member_id):
+            is_trusted = isinstance(outcome, Proxied) and not (self._pending or self._has_failed)
+            if is_trusted or outcome == self._member_id or not (outcome and self._member_id):
                 self._end(Verdict.SERVED)
             elif len(self.reached) == _PROBES_MAX:
                 self._end(Verdict.UNREACHED)

@@ -35,6 +35,10 @@ class NotPassed(Enum):
     REFUSED = "any other error"
 
 
+class Proxied(int):
+    """The member that a gRPC proxy has chosen. Such a proxy moves watches to another member without telling anyone."""
+
+
 Outcome = int | NotPassed
 """A probe that passes yields the ID of its member, or 0 if the server does not name it."""
 DENIED: Final = -1
@@ -45,22 +49,22 @@ async def probe(send: Send, token: str | None) -> Outcome:
     """Send the probe, and wait for its outcome without a deadline."""
     try:
         response = await _list_members(send, token)
-        if response is None:
+        is_proxy = response is not None and not all(member.ID for member in response.members)  # it lists itself
+        if response is None or is_proxy:
             response = await send(_READ, m.RangeRequest(key=b"health", count_only=True), token)
     except FAILURES as error:
         return _outcome_of(error)
-    return member_of(response)
+    return Proxied(member_of(response)) if is_proxy else member_of(response)
 
 
 async def _list_members(send: Send, token: str | None) -> Any:
     """Return None if a proxy does not forward the request."""
     try:
-        response = await send(_LIST, m.MemberListRequest(linearizable=True), token)
+        return await send(_LIST, m.MemberListRequest(linearizable=True), token)
     except FAILURES as error:
         if isinstance(error, NoGrpc | ProtocolError) or _outcome_of(error) is NotPassed.REFUSED:
             return None
         raise
-    return response if all(member.ID for member in response.members) else None  # a gRPC proxy lists itself
 
 
 def _outcome_of(error: Exception) -> Outcome:
