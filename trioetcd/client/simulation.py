@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from trioetcd.client.transport.endpoints import Endpoint
@@ -23,6 +24,8 @@ class Simulation(Protocol):
 
 ACTIVE: Final[list[Simulation]] = []
 """The innermost comes first."""
+
+LOCK_OWNER: Final = ContextVar("the default owner of a simulated client's locks", default=b"simulation")
 
 
 def starter(loop: object) -> Callable[..., Any] | None:

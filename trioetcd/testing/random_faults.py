@@ -36,7 +36,16 @@ from trioetcd.testing.quorum import has_quorum, quorum_of, working_leader
 from trioetcd.testing.random_stops import RandomStop, Stop, Stoppable
 
 Fault = Literal[
-    "kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "compact", "freeze", "crash"
+    "kill",
+    "pause",
+    "partition",
+    "pause_client",
+    "cut_connections",
+    "lose_response",
+    "compact",
+    "freeze",
+    "crash",
+    "rolling_restart",
 ]
 
 
@@ -55,6 +64,7 @@ _ODDS: Final[dict[Fault, _Odds]] = {
     "compact": _Odds(1, 1),  # it hides no other fault
     "freeze": _Odds(0.9, 3),
     "crash": _Odds(0.9, 4),
+    "rolling_restart": _Odds(0.75, 1),
 }
 _STOPS: Final[tuple[Fault, ...]] = ("freeze", "crash")
 _FIRST_WITH_STOPS: Final[tuple[Fault, ...]] = (*_STOPS, "lose_response")
@@ -106,6 +116,7 @@ class RandomFaults:
         self._blocks = 0
         self.processes: list[Stoppable] = []
         self._awaits_processes = False  # the block adds the stops to its kinds, once there is a process
+        self._awaits_handler = False  # likewise for a rolling restart, which is a series of crashes without one
         self._random = Random(seed)  # noqa: S311 # replaced for each block
         self._kinds: Sequence[Fault] = ()  # empty outside a block
         self._deck: list[Fault] = []
@@ -122,7 +133,7 @@ class RandomFaults:
         self._random = random = Random(f"{self._seed} faults {self._blocks}")  # noqa: S311 # reproducible by design
         self._blocks += 1
         self._kinds = [kind for kind in allowed if random.random() < _ODDS[kind].inclusion] or allowed
-        self._awaits_processes = not kinds and not self.processes
+        self._awaits_processes, self._awaits_handler = not kinds and not self.processes, not kinds
         self._deck, self._drops_next = [], random.random() < 1 / 2
         calm_seconds = random.choice(_CALM_SECONDS)
         self._log.info("random_faults", kinds=",".join(self._kinds), calm_seconds=calm_seconds)
@@ -154,10 +165,10 @@ class RandomFaults:
         for kind in kinds:
             if not isinstance(kind, str) or kind not in _ODDS:
                 raise ValueError(f"expected faults among {tuple(_ODDS)}, not {kind!r}")
-        allowed = [kind for kind in _ODDS if kind in kinds or not kinds]
+        allowed = [kind for kind in _ODDS if kind in kinds or (not kinds and kind != "rolling_restart")]
         if not self.processes:
-            if any(kind in kinds for kind in _STOPS):
-                raise ValueError("'freeze' and 'crash' need a process; call virtual_etcd_aio.spawn before the block")
+            if needy := [kind for kind in kinds if kind in {*_STOPS, "rolling_restart"}]:
+                raise ValueError(f"the faults {needy} need a process; call virtual_etcd_aio.spawn before the block")
             allowed = [kind for kind in allowed if kind not in _STOPS]
         if len(self._cluster.members) == 1 and "partition" in allowed:
             allowed.remove("partition")
@@ -194,6 +205,12 @@ class RandomFaults:
                 for kind in first:
                     self._deck.remove(kind)
                 self._deck += first
+        if self._awaits_handler and any(one._handles_sigterm for one in self.processes):
+            self._awaits_handler = False
+            if self._random.random() < _ODDS["rolling_restart"].inclusion:
+                self._kinds = [*self._kinds, "rolling_restart"]
+                self._deck.insert(len(self._deck) - self._random.randrange(3), "rolling_restart")
+                self._log.info("random_faults", kinds=",".join(self._kinds))
         return self._deck.pop()
 
     async def _inject(self, outage_seconds: float) -> None:
@@ -213,6 +230,8 @@ class RandomFaults:
                 for _ in range(_CRASHES_MAX):
                     if (stop := await self._stop_process(kind, outage_seconds)).held_lease or stop.process is None:
                         break
+            case "rolling_restart":
+                await self._restart_in_turn()
             case "compact":
                 await self._wait_for_request(skipped)
                 await self._compact()
@@ -304,6 +323,19 @@ class RandomFaults:
         finally:
             stop.undo()
         return stop
+
+    async def _restart_in_turn(self) -> None:
+        """Terminate each process at one of its steps, and let its successor settle before the next."""
+        self._log.info("rolling_restart")
+        for process in self._random.sample(self.processes, len(self.processes)):
+            if process.is_running:
+                stop = RandomStop("terminate", [process], self._random)
+                try:
+                    await stop.land(_TRAFFIC_SECONDS, self._has_leases)
+                finally:
+                    await stop.wait_for_exit()
+                    stop.undo()
+                await trio.sleep(self._random.uniform(0.5, 2))
 
     async def _take_down_member(self, kind: Literal["kill", "pause", "partition"], outage_seconds: float) -> None:
         """Only a healthy cluster loses a member, so three keep their quorum, and the test's own faults stay intact."""

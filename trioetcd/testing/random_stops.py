@@ -22,11 +22,12 @@ from typing import Any, Final, Literal, Protocol
 
 import trio
 
-Stop = Literal["freeze", "crash"]
+Stop = Literal["freeze", "crash", "terminate"]
 
 _CHANCE_OF_STEP: Final = {"timer": 1 / 3, "client": 1 / 8, "program": 0}
-_SHARE_WITHOUT_LEASE: Final = {"freeze": 1 / 8, "crash": 1 / 4}
+_SHARE_WITHOUT_LEASE: Final = {"freeze": 1 / 8, "crash": 1 / 4, "terminate": 1 / 4}
 _CLIENT_LAG_SECONDS_MAX: Final = 1.0
+_POLL_SECONDS: Final = 0.05
 
 
 class Stoppable(Protocol):
@@ -40,6 +41,11 @@ class Stoppable(Protocol):
     def is_running(self) -> bool: ...
     @property
     def _holds_lease(self) -> bool: ...
+    @property
+    def _has_ended(self) -> bool: ...
+    @property
+    def _handles_sigterm(self) -> bool: ...
+    def terminate(self) -> None: ...
     def freeze(self) -> None: ...
     def crash(self) -> None: ...
     def restart(self) -> None: ...
@@ -47,7 +53,7 @@ class Stoppable(Protocol):
 
 
 class RandomStop:
-    """One freeze or crash. Call `undo` however `land` ends."""
+    """One freeze, crash or termination. Call `undo` however `land` ends."""
 
     def __init__(self, kind: Stop, processes: Sequence[Stoppable], random: Random) -> None:
         self.process: Stoppable | None = None
@@ -70,11 +76,17 @@ class RandomStop:
         if self.process is None and (running := [one for one in self._processes if one.is_running]):
             self._stop(self._random.choice([one for one in running if one._holds_lease] or running))
 
+    async def wait_for_exit(self) -> None:
+        """This cannot be cancelled, or the end of a block would turn a graceful stop into a crash."""
+        with trio.CancelScope(shield=True):
+            while (process := self.process) and process._faults == self._faults and not process._has_ended:  # noqa: ASYNC110 # its future is asyncio's
+                await trio.sleep(_POLL_SECONDS)
+
     def undo(self) -> None:
         """If the test has since stopped or started the process itself, that stays in force."""
         if self.process is None or self.process._faults != self._faults:
             return
-        if self._kind == "crash":
+        if self._kind != "freeze":
             self.process.restart()
         else:
             self.process._thaw(_CLIENT_LAG_SECONDS_MAX * self._random.uniform(1 / 4, 1))
@@ -89,6 +101,6 @@ class RandomStop:
 
     def _stop(self, process: Stoppable) -> None:
         self.process, self.held_lease = process, process._holds_lease
-        (process.crash if self._kind == "crash" else process.freeze)()
+        getattr(process, self._kind)()
         self._faults = process._faults
         self._has_landed.set()

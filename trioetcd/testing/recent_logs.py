@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from heapq import merge
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import trio
 
@@ -19,6 +21,9 @@ from trioetcd.testing.member import START_OF_TIME
 _MEMBER_LINES_MAX: Final = 1000
 _FAULT_LINES_MAX: Final = 10_000
 """Hours of `random_faults`."""
+_RECORDS_MAX: Final = 10_000
+_RECORDS_SHOWN: Final = 200
+_RECORD_CHARACTERS_MAX: Final = 300
 _PREFIX: Final = re.compile(r"^\S+ +(?:\w+ +test: )?")
 """The members' time, and the level and logger of a fault."""
 
@@ -30,6 +35,8 @@ class RecentLogs:
         self._order, config = count(), LogConfig(format="console")
         self._test_time: Callable[[], float] | None = None
         self._members, self._faults = _Lines(self._stamp, _MEMBER_LINES_MAX), _Lines(self._stamp, _FAULT_LINES_MAX)
+        self._records: deque[_Line] = deque(maxlen=_RECORDS_MAX)
+        self._record_count = 0
         self.member_log = make_logger(config, sink=self._members, now=_member_time)
         self.fault_log = make_logger(config, sink=self._faults, now=_member_time).bind(logger="test")
 
@@ -41,6 +48,30 @@ class RecentLogs:
         """Note the time on the tested program's clock for each further line."""
         self._test_time = test_time
 
+    @contextmanager
+    def recording(self, author: Callable[[], str | None]) -> Iterator[None]:
+        """Keep the program's `logging` records that have an author. A handler would not survive `dictConfig`."""
+        earlier, is_recording = logging.getLogRecordFactory(), True
+
+        def create(*args: Any, **options: Any) -> logging.LogRecord:
+            record = earlier(*args, **options)
+            if is_recording and record.name is not None and (name := author()) is not None:
+                with suppress(Exception):  # the program's handlers report a bad format
+                    error = f" ({record.exc_info[1]!r})" if record.exc_info else ""
+                    text = f"{record.levelname} {record.name}: {record.getMessage()}{error}".replace("\n", "\\n")
+                    line = f"-   [{name}] {text[:_RECORD_CHARACTERS_MAX]}\n"
+                    self._records.append(self._stamp(line.encode(errors="backslashreplace")))
+                    self._record_count += 1
+            return record
+
+        logging.setLogRecordFactory(create)
+        try:
+            yield
+        finally:
+            is_recording = False
+            if logging.getLogRecordFactory() is create:  # otherwise the program's own factory calls it
+                logging.setLogRecordFactory(earlier)
+
     def text(self) -> str:
         """Return all lines in order. Any thread may call this."""
         return b"".join(line.text for line in merge(self._members.lines.copy(), self._faults.lines.copy())).decode()
@@ -49,8 +80,11 @@ class RecentLogs:
         """Return the lines since `begin_test`, in the local time that `logging` shows. Before that, return all."""
         if not self.has_test_begun:
             return self.text()
-        lines = merge(self._members.lines if with_members else (), self._faults.lines)
-        return "".join(
+        records = [*self._records][0 if with_members else -_RECORDS_SHOWN :]
+        lines = sorted([*(self._members.lines if with_members else ()), *self._faults.lines, *records], key=_by_time)
+        omitted = self._record_count - len(records)
+        heading = f"({omitted} earlier log records are left out; --etcd-logs shows up to {_RECORDS_MAX})\n"
+        return heading * bool(omitted) + "".join(
             f"{datetime.fromtimestamp(at, UTC).astimezone():%Y-%m-%d %H:%M:%S.%f}"[:-3]
             + _PREFIX.sub(" ", text.decode(), count=1)
             for _, at, text in lines
@@ -77,6 +111,11 @@ class _Lines(LogSink):
         self.lines.append(self._stamp(line))
 
     debug = info = warning = error = critical = msg
+
+
+def _by_time(line: _Line) -> tuple[float, int]:
+    """A call in a thread that sleeps logs ahead of the loop."""
+    return line.test_time or 0, line.order
 
 
 def _member_time() -> datetime:

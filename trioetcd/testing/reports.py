@@ -19,7 +19,7 @@ def sections(
     if item.config.getoption("etcd_logs") or not logs.has_test_begun:
         title, text = "etcd member logs", logs.of_test(with_members=True)
     else:
-        title, text = "etcd faults", logs.of_test(with_members=False)
+        title, text = "etcd faults and logs", logs.of_test(with_members=False)
     if text:
         yield title, text
     yield "etcd seed", _how_to_repeat(item, seed, hash_seed, clocks)

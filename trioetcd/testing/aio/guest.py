@@ -129,7 +129,7 @@ class Guest:
     ) -> None:
         def deliver() -> None:
             try:
-                handler(number, frame)
+                Context().run(handler, number, frame)  # outside the process that it has interrupted
             except BaseException as error:
                 on_interruption(error)
                 raise

@@ -29,7 +29,7 @@ import selectors
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from contextvars import Context
+from contextvars import Context, copy_context
 from functools import partial
 from itertools import compress, repeat
 from random import Random
@@ -235,6 +235,28 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         step.handle = handle = schedule(step, *args, context=step.context)
         return handle
 
+    # -- signals
+
+    def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
+        """A process keeps its own handlers, for `Process.send_signal`. Real signals are for pytest."""
+        if (run := OWNER.get()) is None:
+            super().add_signal_handler(sig, callback, *args)
+        else:
+            context = copy_context()
+            run.handlers[sig] = lambda *_: self.call_soon(callback, *args, context=context)
+
+    def remove_signal_handler(self, sig: int) -> bool:
+        if (run := OWNER.get()) is None:
+            return super().remove_signal_handler(sig)
+        return run.handlers.pop(sig, None) is not None
+
+    def stop(self) -> None:
+        """This is a common handler of SIGTERM, and ends only the caller's process."""
+        if (run := OWNER.get()) is None:
+            super().stop()
+        else:
+            run.on_exit(SystemExit())
+
     # -- threads
 
     @property
@@ -249,8 +271,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def close(self) -> None:
         super().close()
-        if self.threads.default_executor is not None:
-            self.threads.default_executor.shutdown(wait=False)
+        self.threads.close()
 
     # -- the `Timeline` of `clocks`
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+import signal
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from contextvars import copy_context
+from contextvars import Context, copy_context
+from functools import partial
 from typing import Any, Final
 
 from trioetcd.log import Logger
@@ -15,6 +17,9 @@ from trioetcd.testing.network import MemoryNetwork
 
 _CLIENT_LAG_SECONDS: Final = 0.005
 """Python's switch interval, for which the program's thread keeps the GIL after a thaw."""
+_RESTART_SECONDS: Final = 1.0
+
+Errors = type[BaseException] | tuple[type[BaseException], ...]
 
 
 class Process:
@@ -22,7 +27,10 @@ class Process:
 
     It consists of its function, and of all tasks, timers, calls in threads and clients that descend from it. It ends
     when the function returns, and its other tasks are then cancelled, as in `asyncio.run`. If the function raises an
-    error, the test fails immediately.
+    error, or the process calls `sys.exit` with a failure before `terminate`, the test fails immediately.
+
+    It has its own signal handlers and `env`. Its host name is its name, and each restart gets a new PID and address.
+    Code in site-packages sees the real PID. Only `os.kill` and `psutil.Process` accept the simulated one.
 
     Processes share one interpreter. Module globals survive a restart, a crash does not release a shared `asyncio.Lock`,
     and a blocking call stops all processes. A process stops only at an `await`, so never inside a call in a thread.
@@ -32,9 +40,18 @@ class Process:
     """
 
     def __init__(
-        self, main: Callable[[], Awaitable[object]], name: str, loop: VirtualLoop, network: MemoryNetwork, log: Logger
+        self,
+        main: Callable[[], Awaitable[object]],
+        name: str,
+        env: Mapping[str, str],
+        restart_on: Errors,
+        loop: VirtualLoop,
+        network: MemoryNetwork,
+        log: Logger,
     ) -> None:
         self.name = name
+        self._env, self._restart_on = dict(env), restart_on
+        self._dismissed: set[Run] = set()  # by `crash` or `terminate`, so `restart_on` does not apply
         self._main, self._loop, self._network, self._log = main, loop, network, log
         self._context = copy_context()
         self._trap: Callable[[Cause], None] | None = None  # for `random_faults`, as is the next one
@@ -44,7 +61,7 @@ class Process:
     @property
     def is_running(self) -> bool:
         """False while the process is frozen or crashed, and after its function has returned."""
-        return not self._run.is_stopped and not self._task.done()
+        return not self._run.is_stopped and not self._run.is_exiting and not self._task.done()
 
     def freeze(self) -> None:
         """Stop the process, as SIGSTOP does. Its connections stay open, but its leases are not renewed."""
@@ -61,7 +78,24 @@ class Process:
         Its `finally` blocks do not run until the test has ended, and then reach neither the cluster nor `to_thread`.
         """
         self._note("crash")
+        self._dismissed.add(self._run)
         self._run.crash()
+
+    def terminate(self, grace: float = 30.0) -> None:
+        """Send SIGTERM, and crash the process if it has not ended after `grace` seconds. Then call `wait`."""
+        self._note("terminate")
+        self._dismissed.add(self._run)
+        self._loop.call_later(grace, self._end_grace, self._run, context=Context())
+        self._run.signal(signal.SIGTERM)
+
+    def send_signal(self, number: int) -> None:
+        """Call the process's handler. Without one, SIGINT cancels its tasks, and any other signal crashes it."""
+        self._note(signal.Signals(number).name)
+        self._run.signal(number)
+
+    async def wait(self) -> None:
+        """Wait until the process has crashed, or has ended and its tasks have finished their cleanup."""
+        await asyncio.shield(self._run.ended)
 
     def restart(self) -> None:
         """Call the function again, in a new process with the same name. If the old one still exists, it crashes."""
@@ -73,6 +107,23 @@ class Process:
     @property
     def _holds_lease(self) -> bool:
         return self._run.holds_lease
+
+    @property
+    def _has_ended(self) -> bool:
+        return self._run.ended.done()
+
+    @property
+    def _handles_sigterm(self) -> bool:
+        return callable(self._run.handlers.get(signal.SIGTERM))
+
+    def _end_grace(self, run: Run) -> None:
+        if not run.ended.done() and not self._loop.is_ending:
+            self._log.info("crash", process=self.name, reason="its grace period is over")
+            run.crash()
+
+    def _supervise(self, run: Run) -> None:
+        if run is self._run and run not in self._dismissed and not self._loop.is_ending:
+            self.restart()
 
     def _thaw(self, client_lag_seconds: float) -> None:
         if self._run.is_stopped and not self._run.has_crashed:
@@ -87,8 +138,11 @@ class Process:
 
     def _start(self, fault: str) -> None:
         self._note(fault)
-        self._run = run = Run(self.name, self._loop, self._loop.guest, self._network)
-        run.before_step = self._before_step
+        self._run = run = Run(self.name, len(self._loop.runs), self._env, self._loop, self._loop.guest, self._network)
+        run.before_step, run.on_exit = self._before_step, partial(self._exit, run)
+        if self._restart_on:
+            restart = partial(self._loop.call_later, _RESTART_SECONDS, self._supervise, run)
+            run.ended.add_done_callback(lambda _: restart(), context=Context())
         self._loop.runs.append(run)
         # The program's task factory may be eager, and `random_faults` calls this from Trio.
         self._task = Task(self._live(run), loop=self._loop, name=self.name, context=run.context(self._context))
@@ -104,16 +158,30 @@ class Process:
         except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
             raise
         except BaseException as error:  # also SystemExit, and the errors of `pytest.fail`
-            if self._loop.is_ending:
+            if self._loop.is_ending and not isinstance(error, SystemExit):
                 raise
-            if not run.has_crashed:
-                error.add_note(f"This error ended the process {self.name!r}.")
-                self._loop.fail(error)
+            self._exit(run, error)
         finally:
-            if not self._loop.is_ending:  # a second cancellation would abort their cleanup
-                for task in sorted(run.tasks, key=hash):
-                    if task is not asyncio.current_task(self._loop):
-                        task.cancel()
+            self._exit(run, SystemExit())
+
+    def _exit(self, run: Run, error: BaseException) -> None:
+        if run.has_crashed or self._loop.is_ending:
+            return
+        is_clean = isinstance(error, SystemExit) and (error.code in (None, 0) or run in self._dismissed)
+        if not is_clean and not _matches(error, self._restart_on):
+            hint = " If it should restart, pass restart_on=SystemExit to spawn." * isinstance(error, SystemExit)
+            error.add_note(f"This error ended the process {self.name!r}.{hint}")
+            self._loop.fail(error)
+        if not run.is_exiting:
+            status = (error.code or 0) if isinstance(error, SystemExit) else type(error).__name__
+            self._log.info("exit", process=self.name, status=status)
+        run.wind_up()
+
+
+def _matches(error: BaseException, kinds: Errors) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return error.split(kinds)[1] is None
+    return isinstance(error, kinds)
 
 
 @contextmanager

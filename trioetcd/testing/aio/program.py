@@ -143,6 +143,8 @@ class Program(Generic[T]):
         error = context.get("exception")
         if isinstance(error, asyncio.CancelledError):  # a cancelled `gather` ends with one
             return False
+        if isinstance(error, SystemExit):  # a process has dealt with it, or it has ended the loop
+            return False
         if self._loop.is_ending and _is_from_closing_generators(error):
             return False
         if error is not None and not _is_from_closed_client(error):

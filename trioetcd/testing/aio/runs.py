@@ -14,13 +14,16 @@ So the callbacks of the clients wait in a second queue, and follow the others af
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final, Literal
 from weakref import WeakSet
 
 from trioetcd.client.bridge.thread import TrioThread
+from trioetcd.client.simulation import LOCK_OWNER
 from trioetcd.testing.aio.guest import Guest
 from trioetcd.testing.network import PROCESS_PREFIX, MemoryNetwork, MemoryStream
 
@@ -28,6 +31,12 @@ Cause = Literal["timer", "client", "program"]
 
 OWNER: Final[ContextVar[Run | None]] = ContextVar("the run of a spawned process", default=None)
 
+SIGNALS: Final = frozenset(
+    one for one in signal.Signals if one.name in {"SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2"}
+)
+"""Those that one process sends to another, and for which `signal.signal` only affects the caller's run."""
+
+_FIRST_PID: Final = 5_000_001
 _REACTION_SECONDS: Final = 1.0
 """A crash may have kept a run from retrieving the error of a task that failed within this time before it stopped."""
 
@@ -47,7 +56,10 @@ class Step:
         self.args = args
         if not self._run.hold(self):
             self.handle = None  # which refers to this object
-            self.callback(*args)
+            try:
+                self.callback(*args)
+            except SystemExit as error:  # asyncio would let it end the loop
+                self._run.on_exit(error)
 
     def __repr__(self) -> str:
         return repr(self.callback)
@@ -58,13 +70,30 @@ class Run:
 
     Attributes:
         before_step: called before each callback, and may stop the run.
+        on_exit: called when a task or callback raises SystemExit.
+        handlers: of signals, as for `signal.signal`.
+        ended: done once it has crashed, or its tasks have finished after `wind_up`.
     """
 
-    def __init__(self, name: str, loop: asyncio.AbstractEventLoop, guest: Guest, network: MemoryNetwork) -> None:
-        self.network_name = PROCESS_PREFIX + name
+    def __init__(
+        self,
+        name: str,
+        number: int,
+        env: Mapping[str, str],
+        loop: asyncio.AbstractEventLoop,
+        guest: Guest,
+        network: MemoryNetwork,
+    ) -> None:
+        self.name, self.network_name = name, PROCESS_PREFIX + name
+        self.env = {"HOSTNAME": name, **env}
+        self.host, self.address = self.env["HOSTNAME"], f"127.1.{number // 250 % 250}.{number % 250 + 1}"
+        self.pid, self.real_pid = _FIRST_PID + number, os.getpid()
+        self.ended: asyncio.Future[None] = asyncio.Future(loop=loop)  # `create_future` would draw from the seed
         self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
         self.clients: list[TrioThread] = []
-        self.is_stopped = self.has_crashed = False
+        self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
+        self.is_stopped = self.has_crashed = self.is_exiting = False
+        self.on_exit: Callable[[SystemExit], None] = lambda _: None
         self.before_step: Callable[[Cause], None] = lambda _: None
         self._loop, self._guest, self._network = loop, guest, network
         self._stopped_at = 0.0
@@ -84,6 +113,7 @@ class Run:
     def context(self, base: Context | None = None) -> Context:
         context = Context() if base is None else base.copy()
         context.run(OWNER.set, self)
+        context.run(LOCK_OWNER.set, os.fsencode(f"{self.host} pid {self.pid}"))
         return context
 
     def add_task(self, task: asyncio.Task[Any]) -> None:
@@ -112,6 +142,38 @@ class Run:
     def hold_from_client(self, step: Step) -> None:
         self._held_from_clients.append(step)
 
+    def signal(self, number: int) -> None:
+        """Call the handler in the run's next step. Without one, the run crashes."""
+        handler = self.handlers.get(number, signal.SIG_DFL)
+
+        def handle() -> None:
+            try:
+                handler(number, None)
+            except KeyboardInterrupt:  # it must not stop pytest
+                self.on_exit(SystemExit(128 + number))
+
+        if callable(handler):
+            self._loop.call_soon_threadsafe(handle, context=self.context())
+        elif handler is not signal.SIG_IGN:
+            self._loop.call_soon_threadsafe(self.crash, context=Context())
+
+    def wind_up(self) -> None:
+        """Cancel the tasks, as `asyncio.run` does. A second cancellation would abort their cleanup."""
+        if self.is_exiting:
+            return
+        self.is_exiting, left = True, {task for task in self.tasks if not task.done()}
+
+        def finish(task: asyncio.Task[Any] | None) -> None:
+            left.discard(task)
+            if not left:
+                self._end()
+
+        for task in sorted(left, key=hash):
+            task.add_done_callback(finish, context=Context())
+            if task is not asyncio.current_task(self._loop):
+                task.cancel()
+        finish(None)
+
     def freeze(self) -> None:
         if not self.has_crashed:
             self._stop()
@@ -128,6 +190,7 @@ class Run:
             return
         self._stop()
         self.has_crashed = True
+        self._end()
         self._network._reset_process(self.network_name)
         self._network._thaw_process(self.network_name)
         for client in self.clients:
@@ -147,6 +210,10 @@ class Run:
         for at, task in self._recently_ended:
             if at >= self._stopped_at - _REACTION_SECONDS:
                 task.exception()
+
+    def _end(self) -> None:
+        if not self.ended.done():
+            self.ended.set_result(None)
 
     def _stop(self) -> None:
         if not self.is_stopped:
@@ -173,5 +240,7 @@ class Run:
             if handle is None or not handle.cancelled():
                 try:
                     step.context.run(step.callback, *step.args)
+                except SystemExit as error:
+                    self.on_exit(error)
                 except Exception as error:  # noqa: BLE001 # reported as the loop would
                     self._loop.call_exception_handler({"message": f"Exception in {step!r}", "exception": error})

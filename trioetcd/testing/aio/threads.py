@@ -3,17 +3,22 @@
 A call runs in a real thread while the simulation stands still. Its outcome arrives later, by as much as it has slept in
 `time.sleep`, and by up to a millisecond more. Suspending it at each sleep would let faults land inside it, but any lock
 that it held would then block the next call for good.
+
+A call for which its executor has no free worker waits in a queue here, and does not run if it is cancelled meanwhile.
 """
 
 from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import math
 import threading
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
+from functools import cache, partial
 from random import Random
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 from weakref import WeakKeyDictionary, WeakSet
 
 from trioetcd.testing.aio.runs import OWNER, Run
@@ -22,6 +27,21 @@ _CALL_SECONDS: Final = 0.001
 """The longest that a call takes on virtual time, besides its sleeps."""
 _REAL_SECONDS_MAX: Final = 10.0
 _INTERPRETER_POOLS: Final = getattr(concurrent.futures, "InterpreterPoolExecutor", ())  # new in Python 3.14
+
+
+class _Call(NamedTuple):
+    late: concurrent.futures.Future[Any]
+    run: Callable[
+        [], tuple[concurrent.futures.Future[Any], float]
+    ]  # cached; returns the outcome, and the seconds slept
+
+
+class _Workers:
+    """Those of an executor in one process. Programs rely on the order of an executor that has a single worker."""
+
+    def __init__(self, executor: Executor | None) -> None:
+        self.free: float = getattr(executor, "_max_workers", None) or math.inf
+        self.queue: deque[_Call] = deque()
 
 
 class Threads:
@@ -42,7 +62,7 @@ class Threads:
         self.unfinished: dict[asyncio.Future[Any], Run | None] = {}
         self._loop, self._random, self._refuse = loop, random, refuse
         self._known = WeakSet(threading.enumerate())
-        self._busy_until: WeakKeyDictionary[Executor, list[float]] = WeakKeyDictionary()  # of each busy worker
+        self._workers: WeakKeyDictionary[Executor, dict[Run | None, _Workers]] = WeakKeyDictionary()
 
     def foreign(self) -> list[threading.Thread]:
         """Return the running threads that have started since the loop was created, other than by an executor."""
@@ -56,8 +76,12 @@ class Threads:
             if run is not None and run.has_crashed:
                 late.cancel()
                 return
-            job = self._call(pool, function, args)
-            self._loop.call_at(self._reserve_worker(pool), _deliver, job, late)
+            call, workers = _Call(late, cache(partial(self._call, run, pool, function, args))), self._workers_of(pool)
+            if workers.free:
+                self._start(call, workers)
+            else:
+                workers.queue.append(call)
+                vars(pool)["shutdown"] = partial(self._shut_down, pool)
 
         pool = executor or self.default_executor
         if run is None or executor is not None:  # the caller may shut down its own executor next
@@ -69,14 +93,50 @@ class Threads:
         future.add_done_callback(self.unfinished.pop)
         return future
 
+    def close(self) -> None:
+        for executor in self._workers:
+            vars(executor).pop("shutdown", None)
+        if self.default_executor is not None:
+            self.default_executor.shutdown(wait=False)
+
+    def _workers_of(self, executor: Executor | None) -> _Workers:
+        if executor is None:
+            return _Workers(None)
+        return self._workers.setdefault(executor, {}).setdefault(OWNER.get(), _Workers(executor))
+
+    def _shut_down(self, executor: Any, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002 # as in `Executor`
+        """An executor accepts no calls afterwards, so the queued ones run now. Their outcomes arrive in their turn."""
+        for run, workers in self._workers[executor].items():
+            for call in workers.queue:
+                if cancel_futures or (run is not None and run.has_crashed):
+                    call.late.cancel()
+                elif not call.late.cancelled():
+                    call.run()
+        self._workers[executor] = {}
+        type(executor).shutdown(executor, wait, cancel_futures=cancel_futures)
+
+    def _start(self, call: _Call, workers: _Workers) -> None:
+        job, seconds = call.run()
+        workers.free -= 1
+        seconds += self._random.uniform(0, _CALL_SECONDS)
+        self._loop.call_later(seconds, self._finish, job, call, workers)
+
+    def _finish(self, job: concurrent.futures.Future[Any], call: _Call, workers: _Workers) -> None:
+        _deliver(job, call.late)
+        workers.free += 1
+        while workers.free and workers.queue:
+            if not (call := workers.queue.popleft()).late.cancelled():
+                self._start(call, workers)
+
     def _call(
-        self, executor: Executor | None, function: Callable[..., Any], args: tuple[Any, ...]
-    ) -> concurrent.futures.Future[Any]:
+        self, run: Run | None, executor: Executor | None, function: Callable[..., Any], args: tuple[Any, ...]
+    ) -> tuple[concurrent.futures.Future[Any], float]:
         def work() -> object:
             self.worker = threading.get_ident()
             return function(*args) if run is None else run.context().run(function, *args)
 
-        run, earlier_threads = OWNER.get(), set(threading.enumerate())
+        earlier_threads = set(threading.enumerate())
+        outer = self.is_calling, self.worker, self.slept_seconds  # a call may shut down an executor
         self.is_calling, self.slept_seconds = True, 0.0
         try:
             if executor is None:
@@ -87,23 +147,15 @@ class Threads:
                 job = executor.submit(function, *args)
             concurrent.futures.wait([job], _REAL_SECONDS_MAX)
         finally:
-            self.is_calling, self.worker = False, None
+            seconds = self.slept_seconds
+            self.is_calling, self.worker, self.slept_seconds = outer
             self._known.update(set(threading.enumerate()) - earlier_threads)
         if not job.done():
             self._refuse(
                 f"a call in a thread has not returned after {_REAL_SECONDS_MAX:g} real seconds; virtual time "
                 "stands still during it, so it must not wait for the event loop or for another such call"
             )
-        return job
-
-    def _reserve_worker(self, executor: Executor | None) -> float:
-        """Return when the latest call ends. Programs rely on the order of an executor that has a single worker."""
-        now, seconds = self._loop.time(), self.slept_seconds + self._random.uniform(0, _CALL_SECONDS)
-        if executor is None or (workers := getattr(executor, "_max_workers", None)) is None:
-            return now + seconds
-        busy = self._busy_until[executor] = sorted(at for at in self._busy_until.get(executor, ()) if at > now)
-        busy.append((busy.pop(0) if len(busy) >= workers else now) + seconds)
-        return busy[-1]
+        return job, seconds
 
 
 def _deliver(job: concurrent.futures.Future[Any], late: concurrent.futures.Future[Any]) -> None:

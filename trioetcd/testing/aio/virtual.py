@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
 from datetime import datetime
 from functools import partial, wraps
@@ -21,9 +21,10 @@ from trioetcd.client import Endpoint, aio
 from trioetcd.client.misuse import needs_with, unguarded
 from trioetcd.testing.aio.clients import GuestRunner, SimulatedClients
 from trioetcd.testing.aio.loop import VirtualLoop
-from trioetcd.testing.aio.process import Process
+from trioetcd.testing.aio.process import Errors, Process
 from trioetcd.testing.aio.program import Program
 from trioetcd.testing.aio.runs import OWNER, Run
+from trioetcd.testing.aio.system import separate_systems
 from trioetcd.testing.clocks import Clocks
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import seeded_scheduler
@@ -54,6 +55,14 @@ def _block(
             yield held.entered()
 
     return block
+
+
+def _author(loop: VirtualLoop) -> str | None:
+    """Name the writer of a log record, unless it is a thread on real time, or a crashed process's late cleanup."""
+    run = OWNER.get()
+    if loop.program_time() is None or (run is not None and run.has_crashed):
+        return None
+    return "test" if run is None else run.name
 
 
 class AioVirtualEtcd:
@@ -94,6 +103,7 @@ class AioVirtualEtcd:
         self.cluster, self.credentials, self.random = etcd.cluster, etcd.credentials, etcd.random
         self._aliases: dict[str, int] = {}
         self._runner: GuestRunner | None = None
+        self._until_end = ExitStack()
 
     leader = _call(VirtualEtcd.leader)
     kill = _call(VirtualEtcd.kill)
@@ -125,10 +135,23 @@ class AioVirtualEtcd:
         endpoints = [self.member(number).client_url for number in members] or self.endpoints
         return aio.connect(endpoints, **self.client_options | options)
 
-    def spawn(self, main: Callable[[], Awaitable[object]], name: str) -> Process:
+    def spawn(
+        self,
+        main: Callable[[], Awaitable[object]],
+        name: str,
+        *,
+        env: Mapping[str, str] | None = None,
+        restart_on: Errors = (),
+    ) -> Process:
         """Run `main()` as a process of its own, which the test and `random_faults` can crash, freeze and restart.
 
         `main` should open its own client, because one that it shares with the test keeps renewing its leases.
+
+        Args:
+            env: Variables that only this process finds in `os.environ`. HOSTNAME, which defaults to `name`, is also its
+                host name. Modules read theirs once, on import, and subprocesses do not inherit them.
+            restart_on: The errors that do not fail the test, such as `SystemExit`. If it is set, the process restarts a
+                second after it has ended, as under a supervisor, except after `crash` or `terminate`.
         """
         self._running()
         if not callable(main):
@@ -141,7 +164,15 @@ class AioVirtualEtcd:
             raise ValueError(f"expected a name that no other process has, not {name!r}; or call that one's restart()")
         if not isinstance(loop, VirtualLoop):
             raise RuntimeError("call spawn() in the test's own event loop")
-        processes.append(process := Process(main, name, loop, etcd.cluster.network, etcd._log))  # noqa: SLF001 # not API
+        if not all(isinstance(one, str) for pair in (env or {}).items() for one in pair):
+            raise TypeError(f"expected only strings in env, not {env!r}")
+        kinds = restart_on if isinstance(restart_on, tuple) else (restart_on,)
+        if not all(isinstance(one, type) and issubclass(one, BaseException) for one in kinds):
+            raise TypeError(f"expected errors such as SystemExit for restart_on, not {restart_on!r}")
+        if not processes:
+            self._until_end.enter_context(separate_systems())
+        process = Process(main, name, env or {}, restart_on, loop, etcd.cluster.network, etcd._log)  # noqa: SLF001 # not API
+        processes.append(process)
         return process
 
     def logs(self) -> str:
@@ -186,6 +217,8 @@ class AioVirtualEtcd:
             self._runner = GuestRunner(loop.guest)
             stack.enter_context(self._clocks.installed(loop))
             self._etcd._logs.begin_test(self._clocks.log_time)  # noqa: SLF001 # not API
+            stack.enter_context(self._etcd._logs.recording(partial(_author, loop)))  # noqa: SLF001 # not API
+            stack.enter_context(self._until_end)
             return Program(loop, main()).run(overrun)
 
     async def _run_cluster(
