@@ -12,6 +12,8 @@ import json
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import lease_text, signed_lease_id
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -50,7 +52,7 @@ def key_line(pair: m.KeyValue) -> str:
     fields = bytes_field("key", pair.key) | bytes_field("value", pair.value)
     if pair.lease:
         fields["lease"] = lease_text(pair.lease)
-    return escape_line(json.dumps(fields, ensure_ascii=False))
+    return escape_line(msgspec.json.format(msgspec.json.encode(fields), indent=0).decode())
 
 
 def bytes_field(name: str, data: bytes) -> dict[str, str]:

@@ -19,7 +19,7 @@ def decode_key(key: bytes) -> str:
 
 def escape_line(text: str) -> str:
     """Escape all control characters, for text that must stay on one line or in one table cell."""
-    return _IN_LINE.sub(_escape, text)
+    return text if text.isprintable() else _IN_LINE.sub(_escape, text)
 
 
 def escape_text(text: str) -> str:
