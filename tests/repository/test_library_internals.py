@@ -95,6 +95,30 @@ def test_a_simulation_runs_with_a_warning_if_the_scheduler_cannot_be_seeded(monk
         assert simulate(sleep) == 60
 
 
+def test_trios_mock_clock_keeps_the_real_one_in_an_attribute() -> None:
+    """Used by `testing/simulation.py`. Without it, each test on virtual time searches the heap."""
+    assert trio.testing.MockClock()._real_clock is time.perf_counter
+
+
+def test_gather_looks_up_the_class_of_its_future_for_each_call(monkeypatch) -> None:
+    """Used by `testing/aio/program.py`."""
+
+    async def gather() -> type:
+        await (future := asyncio.gather(asyncio.sleep(0)))
+        return type(future)
+
+    monkeypatch.setattr(asyncio.tasks, "_GatheringFuture", own := type("Own", (asyncio.tasks._GatheringFuture,), {}))
+    assert asyncio.run(gather()) is own
+
+
+def test_logging_passes_each_filtered_record_to_call_handlers(monkeypatch) -> None:
+    """Used by `testing/recent_logs.py`."""
+    messages = []
+    monkeypatch.setattr(logging.Logger, "callHandlers", lambda _, record: messages.append(record.msg))
+    logging.getLogger("program").error("seen")
+    assert messages == ["seen"]
+
+
 def test_logging_exposes_its_lock() -> None:
     """Used by `client/log.py`. Without it, closing a client waits longer for a handler that the caller blocks."""
     assert isinstance(logging._lock, type(threading.RLock()))

@@ -3,39 +3,55 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import multiprocessing
 import os
 import platform
+import re
 import signal
 import socket
 import sys
 import time
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from os import getpid
+from concurrent.futures import ThreadPoolExecutor
+from socket import gethostname
 
-import psutil
 import pytest
 
+from tests.testing.projects import OURS, run_pytest
 from trioetcd.client import aio
-from trioetcd.testing.aio_virtual import AioVirtualEtcd
+from trioetcd.testing import AioVirtualEtcd
 
 pytestmark = pytest.mark.etcd(size=1)
 
 PID, HOST = os.getpid(), socket.gethostname()
 
 
+def events(etcd):
+    return [" ".join(one.split()) for one in re.findall(r" test: (.*)", etcd.logs())]
+
+
+def handle(number, callback):
+    asyncio.get_running_loop().add_signal_handler(number, callback)
+
+
+async def idle():
+    await asyncio.Event().wait()
+
+
+# -- names and variables
+
+
 def identity():
-    host = socket.gethostname()
-    assert host == platform.node() == socket.getfqdn() == os.environ["HOSTNAME"]
-    return host, getpid(), socket.gethostbyname(host), dict(os.environ).get("ZONE")
+    host = gethostname()
+    assert host == socket.gethostname() == platform.node() == socket.getfqdn() == os.uname().nodename
+    assert (os.environ["HOSTNAME"], os.getpid(), platform.uname().node) == (host, PID, HOST)
+    return host, socket.gethostbyname(host), dict(os.environ).get("ZONE")
 
 
-async def test_each_run_has_its_own_identity(virtual_etcd_aio):
+async def test_each_process_has_its_own_name_and_keeps_it(virtual_etcd_aio):
     async def main():
         assert await asyncio.to_thread(identity) == identity()
         async with aio.connect("etcd:2379") as client, client.lock("job") as lock:
-            assert await client.get_value(lock.key) == f"{socket.gethostname()} pid {os.getpid()}".encode()
+            assert await client.get_value(lock.key) == socket.gethostname().encode()
             seen.append(identity())
 
     seen = []
@@ -44,47 +60,147 @@ async def test_each_run_has_its_own_identity(virtual_etcd_aio):
     await virtual_etcd_aio.spawn(main, "b", env={"HOSTNAME": "web-1", "ZONE": "x"}).wait()
     first.restart()
     await first.wait()
-    assert seen == [
-        ("a", 5000001, "127.1.0.1", None),
-        ("web-1", 5000002, "127.1.0.2", "x"),
-        ("a", 5000003, "127.1.0.3", None),
-    ]
-    assert (getpid(), socket.gethostname(), os.getenv("ZONE")) == (PID, HOST, None)
+    assert seen == [("a", "127.1.0.1", None), ("web-1", "127.1.0.2", "x"), ("a", "127.1.0.1", None)]
+    assert (gethostname(), os.getenv("ZONE")) == (HOST, None)
 
 
-def own_pid():
-    return os.getpid()
+async def test_changes_to_the_environment_end_with_the_process(virtual_etcd_aio, monkeypatch):
+    async def main():
+        seen.append((os.environ.pop("INHERITED"), os.getenv("ADDED")))
+        os.environ["ADDED"] = "yes"
+        assert (await asyncio.to_thread(os.getenv, "ADDED"), "INHERITED" in os.environ) == ("yes", False)
+        with pytest.raises(TypeError, match="strings"):
+            os.environ["PORT"] = 80
+        os.environ.clear()
+        assert len(os.environ) == 0
+
+    seen = []
+    monkeypatch.setenv("INHERITED", "yes")
+    before = dict(os.environ)
+    await (process := virtual_etcd_aio.spawn(main, "a")).wait()
+    process.restart()
+    await process.wait()
+    assert (seen, dict(os.environ)) == ([("yes", None)] * 2, before)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it forks")
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_libraries_and_children_keep_the_real_pid():
+async def test_a_forked_child_has_real_signals(virtual_etcd_aio):
+    def leave():
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTERM)
+
     async def main():
-        assert psutil.Process(os.getpid()).pid == psutil.Process().pid == logging.makeLogRecord({}).process == PID
-        os.kill(os.getpid(), 0)
-        child = multiprocessing.get_context("fork").Process(target=lambda: sys.exit(os.getpid() > 5_000_000))
         child.start()
         child.join()
-        assert child.exitcode == 0
-        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
-            assert pool.submit(os.getpid).result() == pool.submit(own_pid).result() != PID
 
-    def state():
-        return (
-            os.getpid,
-            getpid,
-            type(os.environ),
-            signal.signal,
-            psutil.Process.__init__,
-            logging.getLogRecordFactory(),
-        )
+    child = multiprocessing.get_context("fork").Process(target=leave)
+    await virtual_etcd_aio.spawn(main, "a").wait()
+    assert child.exitcode == -signal.SIGTERM
+
+
+async def test_bad_arguments_are_refused_before_anything_happens(virtual_etcd_aio):
+    with pytest.raises(TypeError, match=r"strings in env, but \['PORT'\]"):
+        virtual_etcd_aio.spawn(idle, "a", env={"PORT": 80})
+    with pytest.raises(TypeError, match="such as SystemExit"):
+        virtual_etcd_aio.spawn(idle, "a", restart_on=True)
+    process = virtual_etcd_aio.spawn(idle, "a")
+    for grace in (-1, float("nan")):
+        with pytest.raises(ValueError, match="grace"):
+            process.terminate(grace)
+    with pytest.raises(ValueError, match=r"SIGTERM.*crash\(\)"):
+        process.send_signal(signal.SIGKILL)
+    assert events(virtual_etcd_aio) == ["spawn process=a"]
+
+
+# -- signals
+
+
+async def test_a_signal_reaches_only_its_process_and_waits_for_a_thaw(virtual_etcd_aio):
+    async def main():
+        handle(signal.SIGHUP, lambda: reloads.append(gethostname()))
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+        with pytest.raises(TypeError, match="coroutine"):
+            handle(signal.SIGTERM, idle)
+        await idle()
+
+    reloads = []
+    first, second = (virtual_etcd_aio.spawn(main, name) for name in "ab")
+    await asyncio.sleep(0.1)
+    first.freeze()
+    for number in (signal.SIGHUP, signal.SIGUSR1):
+        first.send_signal(number)
+    await asyncio.sleep(0.1)
+    assert reloads == []
+    first.thaw()
+    await asyncio.sleep(0.1)
+    assert (reloads, first.is_running, second.is_running) == (["a"], True, True)
+
+
+@pytest.mark.parametrize(
+    ("cleanup", "seconds", "last"),
+    [
+        (None, 0, "crash process=a reason=it has no handler for SIGTERM"),
+        (1, 1, "exit process=a status=0"),
+        (9, 2, "crash process=a reason=its grace period is over"),
+    ],
+)
+async def test_terminate_allows_a_grace_period(cleanup, seconds, last, virtual_etcd_aio):
+    async def main():
+        stop = asyncio.Event()
+        if cleanup is not None:
+            handle(signal.SIGTERM, stop.set)
+        await stop.wait()
+        await asyncio.sleep(cleanup)
+
+    process, loop = virtual_etcd_aio.spawn(main, "a"), asyncio.get_running_loop()
+    await asyncio.sleep(0.1)
+    began = loop.time()
+    process.terminate(grace=2)
+    await process.wait()
+    assert loop.time() - began == pytest.approx(seconds, abs=0.001)
+    await asyncio.sleep(2)
+    assert [one.replace("'", "") for one in events(virtual_etcd_aio)[1:]] == ["terminate process=a", last]
+
+
+async def test_nothing_of_a_terminated_process_keeps_running(virtual_etcd_aio):
+    async def main():
+        handle(signal.SIGTERM, lambda: calls.append("handler") or stop.set())
+        asyncio.get_running_loop().call_later(1, calls.append, "timer")
+        await stop.wait()
+
+    calls, stop = [], asyncio.Event()
+    process = virtual_etcd_aio.spawn(main, "a")
+    for _ in range(2):
+        await asyncio.sleep(0.1)
+        process.terminate()
+    await asyncio.sleep(1)
+    assert calls == ["handler"]
+
+
+def test_a_restart_does_not_hide_an_error_of_the_shutdown():
+    async def flush():
+        try:
+            await idle()
+        finally:
+            if not restarts:
+                raise KeyError
+
+    async def main():
+        handle(signal.SIGTERM, (stop := asyncio.Event()).set)
+        tasks.append(asyncio.create_task(flush()))
+        await stop.wait()
 
     async def test():
-        await etcd.spawn(main, "a").wait()
+        process = etcd.spawn(main, "a")
+        await asyncio.sleep(0.1)
+        process.terminate()
+        await process.wait()
+        restarts.append(process.restart())
 
-    before, etcd = state(), AioVirtualEtcd(1)
-    etcd.run(test)
-    assert state() == before
+    restarts, tasks = [], []
+    with pytest.raises(KeyError, match="No task awaited"):
+        (etcd := AioVirtualEtcd(1)).run(test)
 
 
 def interrupt(*_):
@@ -113,13 +229,16 @@ async def test_a_plain_handler_ends_only_its_process(handler, is_own, virtual_et
     assert (bool(cleaned), process.is_running, signal.getsignal(signal.SIGTERM)) == (callable(handler), False, real)
 
 
+# -- restarts
+
+
 @pytest.mark.parametrize("where", ["task", "group", "callback", "error"])
 async def test_a_supervisor_restarts_a_process_until_the_test_stops_it(where, virtual_etcd_aio):
     async def leave():
         raise KeyError if where == "error" else SystemExit(1)
 
     async def main():
-        pids.append(os.getpid())
+        starts.append(gethostname())
         if where == "callback":
             asyncio.get_running_loop().call_soon(sys.exit, 1)
         async with asyncio.TaskGroup() as group:
@@ -127,30 +246,132 @@ async def test_a_supervisor_restarts_a_process_until_the_test_stops_it(where, vi
                 _task = (asyncio if where == "task" else group).create_task(leave())
             await asyncio.Event().wait()
 
-    pids = []
+    starts = []
     process = virtual_etcd_aio.spawn(main, "a", restart_on=(SystemExit, KeyError))
     await asyncio.sleep(2.5)
     process.terminate()
     await asyncio.sleep(3)
-    assert len(set(pids)) == 3
+    assert starts == ["a"] * 3
 
 
 @pytest.mark.parametrize("seconds", [1, 2, 3, 4])
 async def test_the_end_of_a_rolling_restart_lets_a_process_finish(seconds, virtual_etcd_aio):
     async def main():
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, (stop := asyncio.Event()).set)
-        events.append("up")
+        states.append("up")
         while not stop.is_set():  # noqa: ASYNC110 # these are its steps
             await asyncio.sleep(0.1)
         await asyncio.sleep(5)
-        events.append("drained")
+        states.append("drained")
 
-    events = []
+    states = []
     virtual_etcd_aio.spawn(main, "a")
     async with virtual_etcd_aio.random_faults("rolling_restart"):
         await asyncio.sleep(3 + seconds)
     await asyncio.sleep(0)
-    assert events == ["up", "drained", "up"]
+    assert states == ["up", "drained", "up"]
+
+
+def test_a_test_can_fail_during_a_rolling_restart():
+    async def main():
+        handle(signal.SIGTERM, terminated.set)
+        await idle()
+
+    async def restart():
+        async with etcd.random_faults("rolling_restart"):
+            await idle()
+
+    async def test():
+        etcd.spawn(main, "a")
+        tasks.append(asyncio.create_task(restart()))
+        await terminated.wait()
+        raise KeyError
+
+    terminated, tasks = asyncio.Event(), []
+    with pytest.raises(KeyError):
+        (etcd := AioVirtualEtcd(1)).run(test)
+
+
+INTERRUPTED = """
+import asyncio, os, signal, socket
+import pytest
+from conftest import BEFORE, state
+
+pytestmark = pytest.mark.etcd(size=1, virtual_timeout=2)
+REAL = [signal.raise_signal]
+
+async def replica():
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, print, "swallowed")
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGWINCH):
+        signal.signal(number, print)
+    os.environ["ADDED"] = os.environ.pop("PATH")
+    await asyncio.Event().wait()
+
+@pytest.fixture
+def start(virtual_etcd_aio):
+    async def start(*mains):
+        for number, main in enumerate((replica, *mains)):
+            virtual_etcd_aio.spawn(main, f"web-{number}", env={"ZONE": "x"})
+        await asyncio.sleep(1)
+    yield start
+    assert state() == BEFORE
+
+async def test_fails(start):
+    await start()
+    assert False
+
+async def test_hangs(start):
+    await start()
+    await asyncio.Event().wait()
+
+@pytest.mark.timeout(600, method="signal")
+async def test_times_out(start):
+    await start()
+    REAL[0](signal.SIGALRM)
+
+async def test_interrupted(start):
+    async def busy():
+        try:
+            REAL[0](signal.SIGINT)
+        except KeyboardInterrupt:
+            pass
+
+    await start(*INSIDE * [busy])
+    if not INSIDE:
+        REAL[0](signal.SIGINT)
+    await asyncio.sleep(0.5)
+
+def test_never_runs():
+    pass
+"""
+STATE = """
+import os, platform, signal, socket
+
+def state():
+    handlers = [signal.getsignal(one) for one in signal.valid_signals() if one != signal.SIGALRM]
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    functions = signal.signal, socket.gethostname, os.kill, type(os.environ)
+    return handlers, variables, functions, socket.gethostname(), platform.node()
+
+BEFORE = state()
+
+def pytest_unconfigure():
+    print("intact at exit:", state() == BEFORE)
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+@pytest.mark.parametrize("is_inside_a_process", [False, True])
+def test_ctrl_c_stops_pytest_and_no_ending_changes_the_real_system(is_inside_a_process, tmp_path):
+    (tmp_path / "conftest.py").write_text(STATE)
+    (tmp_path / "test_app.py").write_text(f"{INTERRUPTED}\nINSIDE = {is_inside_a_process}")
+    output = run_pytest(tmp_path, OURS, "-ppytest_timeout")
+    assert re.search(r"KeyboardInterrupt.*= 3 failed in .*intact at exit: True", output, re.DOTALL), output
+
+
+# -- executors
 
 
 @pytest.mark.parametrize("ending", ["cancel", "shutdown", "cancel_futures", "shutdown in a thread"])

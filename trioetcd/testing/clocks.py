@@ -19,13 +19,14 @@ import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
-from types import BuiltinFunctionType, SimpleNamespace
+from functools import partial
+from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final, Protocol
 
 import time_machine
 import trio.testing
 
-from trioetcd.testing.rebinding import rebind_globals, rebound
+from trioetcd.testing.rebinding import Rebinding
 
 _SECOND_NS: Final = 1_000_000_000
 _READING_NS: Final = 1000
@@ -79,6 +80,7 @@ class Clocks:
 
     Attributes:
         start: where the virtual wall clock began, if it was used.
+        mocked: the functions of `time` that a fixture has replaced. Their stand-ins act as the real ones.
         name: the test, so that two tests with one seed draw different UUIDs.
     """
 
@@ -89,6 +91,7 @@ class Clocks:
         self._are_real = real_clocks
         self._seed = seed
         self.start: datetime | None = None
+        self.mocked: set[str] = set()
         self.name = ""
         self._origins_ns: dict[str, int] = {}  # of each clock, at the virtual time zero
         self._spent_ns = 0  # on readings
@@ -114,11 +117,11 @@ class Clocks:
             self._origins_ns["time"] = round(self.start.timestamp() * 1e6) * 1000 - began_ns
             # The documented `shift` would be needed on each pass of the loop, and would move all threads' clocks.
             vars(stack.enter_context(time_machine.travel(0)))["time_ns"] = _wall_ns
-        stand_ins = {one.real[0]: one for one in _STAND_INS if getattr(time, one.name) in (*one.real, one)}
-        stack.enter_context(rebound(stand_ins, except_in=_ON_REAL_TIME))
-        _introduce_to_freezegun(stack)
+        stack.enter_context(standing_in())
+        self.mocked = {one.name for one in _STAND_INS if getattr(time, one.name) is not one}
         stack.callback(setattr, uuid, "os", vars(uuid)["os"])
-        vars(uuid)["os"] = SimpleNamespace(**vars(os) | {"urandom": self._urandom})
+        vars(uuid)["os"] = seeded_os = ModuleType("os")
+        vars(seeded_os).update(urandom=self._urandom, __getattr__=partial(getattr, os))
         stack.callback(_INSTALLED.pop, self, None)
         _INSTALLED[self] = None
 
@@ -150,9 +153,13 @@ def parse_start(start: datetime | str) -> datetime:
     return parsed
 
 
-def remove_leftovers() -> None:
-    """Restore the clocks in modules that were imported during a test, or whose mocks were undone after it."""
-    rebind_globals({one: one.real[0] for one in _STAND_INS})
+@contextmanager
+def standing_in() -> Iterator[None]:
+    """Put the stand-ins in place. Fixtures run inside this too, or each of their caches would cause a new search."""
+    with ExitStack() as stack:
+        stack.enter_context(REBINDING.applied())
+        _introduce_to_freezegun(stack)
+        yield
 
 
 def _introduce_to_freezegun(stack: ExitStack) -> None:
@@ -188,11 +195,11 @@ class _StandIn:
     def __init__(self, name: str) -> None:
         self.name = self.__name__ = name
         self.clock = name.removesuffix("_ns")
-        self.real = (getattr(time, name),)  # in a tuple, where `rebound` does not replace it
+        self.real = (getattr(time, name),)  # in a tuple, where `Rebinding` does not replace it
 
     def __call__(self, *args: float) -> Any:
         clocks, caller = _of_caller()
-        if clocks is None:
+        if clocks is None or self.name in clocks.mocked:
             return self.real[0](*args)
         if self.name == "sleep":
             (seconds,) = args
@@ -210,3 +217,4 @@ def _stand_in(name: str) -> _StandIn:
 
 
 _STAND_INS: Final = tuple(map(_StandIn, ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "sleep")))
+REBINDING: Final = Rebinding({one.real[0]: one for one in _STAND_INS}, except_in=_ON_REAL_TIME)

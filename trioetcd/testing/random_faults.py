@@ -213,7 +213,7 @@ class RandomFaults:
                 self._log.info("random_faults", kinds=",".join(self._kinds))
         return self._deck.pop()
 
-    async def _inject(self, outage_seconds: float) -> None:
+    async def _inject(self, outage_seconds: float, *, is_second: bool = False) -> None:
         """Draw a fault, inject it, and undo it."""
         kind = self._draw_kind()
         # The very next message is often the write that follows the program's own work.
@@ -230,6 +230,8 @@ class RandomFaults:
                 for _ in range(_CRASHES_MAX):
                     if (stop := await self._stop_process(kind, outage_seconds)).held_lease or stop.process is None:
                         break
+            case "rolling_restart" if is_second:  # a grace period could outlast the outage around it
+                self._deck.append(kind)
             case "rolling_restart":
                 await self._restart_in_turn()
             case "compact":
@@ -379,7 +381,7 @@ class RandomFaults:
         with trio.move_on_after(seconds):
             if self._random.random() < 1 / 4:
                 await trio.sleep(self._random.uniform(0, seconds))
-                await self._inject(seconds)
+                await self._inject(seconds, is_second=True)
             await trio.sleep_forever()
         if "compact" in self._kinds and self._random.random() < 3 / 4:
             await self._compact()

@@ -1,4 +1,4 @@
-"""How `random_faults` aims the freezes and crashes of spawned processes.
+"""How `random_faults` aims the freezes, crashes and terminations of spawned processes.
 
 A stop does harm only at a few points, such as between taking a job and storing its result, and a test has time for
 about three stops. A random instant would nearly always meet an idle sleep. So a stop lands just before a random *step*

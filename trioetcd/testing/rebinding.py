@@ -3,6 +3,9 @@
 The garbage collector only finds the holders, since a walk through the modules would miss `@cached(TTLCache(...))`.
 Each change is an ordinary assignment, so a reference in a sequence or in an extension type stays as it is. Patching
 before the program is imported would need no search, but would affect every project that has trioetcd installed.
+
+A search scans the whole heap, so its result is reused until a function's reference count shows a new holder. The
+holders of the last search are kept alive, or the end of one could hide the arrival of another.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import gc
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from types import CellType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
@@ -21,39 +24,79 @@ class _Place(NamedTuple):
     get: Callable[[], Any]
     assign: Callable[[Any], object]
 
+    def holds(self, value: object) -> bool:
+        try:
+            return self.get() is value
+        except (AttributeError, ValueError):  # deleted meanwhile
+            return False
 
-@contextmanager
-def rebound(replacements: Mapping[Any, object], *, except_in: AbstractSet[str]) -> Iterator[None]:
-    """Replace each key by its value during the block, except in the top-level packages `except_in`."""
-    with ExitStack() as stack:
-        _replace(replacements, except_in, stack)
-        yield
-
-
-def rebind_globals(replacements: Mapping[Any, object]) -> None:
-    """Replace each key by its value for good. Only modules are searched, which takes a few milliseconds."""
-    by_id = {id(old): new for old, new in replacements.items()}
-    for module in [one for one in [*sys.modules.values()] if issubclass(type(one), ModuleType)]:
-        namespace = object.__getattribute__(module, "__dict__")  # `vars` would load a lazy module
-        if not by_id.keys().isdisjoint(map(id, [*namespace.values()])):
-            namespace.update({name: by_id[id(old)] for name, old in [*namespace.items()] if id(old) in by_id})
+    def swap(self, old: object, new: object) -> None:
+        if self.holds(old):
+            with suppress(AttributeError, TypeError):  # read-only
+                self.assign(new)
 
 
-def _replace(replacements: Mapping[Any, object], except_in: AbstractSet[str], stack: ExitStack) -> None:
-    by_id = {id(old): new for old, new in replacements.items()}
-    for holder in _holders(*replacements):
-        if _package_of(holder) not in except_in:
-            for place in _places(holder, by_id.keys()):
-                new = _replaced(old := place.get(), by_id)
-                with suppress(AttributeError, TypeError):  # read-only
-                    stack.callback(_restore, place, old, new)
-                    place.assign(new)
+class Rebinding:
+    """Replaces each key of `replacements` by its value, except in the top-level packages `except_in`."""
+
+    def __init__(self, replacements: Mapping[Any, object], *, except_in: AbstractSet[str] = frozenset()) -> None:
+        self._originals = tuple(replacements)
+        self._by_id = {id(old): new for old, new in replacements.items()}
+        self._except_in = except_in
+        self._holders: list[Any] = []
+        self._changes: list[tuple[_Place, object, object]] = []  # each with its old and its new value
+        self._counts: list[int] = []  # of references to the originals, after the last search
+        self._modules: set[str] = set()  # those that were imported before the last block
+        self._is_applied = False
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Replace the functions during the block. Only the outermost of nested blocks has an effect."""
+        if self._is_applied:
+            yield
+            return
+        if self._count() != self._counts or not all(place.holds(old) for place, old, _ in self._changes):
+            self._search()
+            self._counts = self._count()
+        self._is_applied, self._modules = True, set(sys.modules)
+        try:
+            for place, old, new in self._changes:
+                place.swap(old, new)
+            yield
+        finally:
+            self._is_applied = False
+            self._restore()
+
+    def remove_leftovers(self) -> None:
+        """Restore the functions in modules that the last block imported, and where a mock was undone after it."""
+        self._restore()
+        originals = {id(self._by_id[id(old)]): old for old in self._originals}
+        for name in sys.modules.keys() - self._modules if self._modules else ():
+            if issubclass(type(module := sys.modules[name]), ModuleType):
+                namespace = object.__getattribute__(module, "__dict__")  # `vars` would load a lazy module
+                namespace.update({key: originals[id(one)] for key, one in [*namespace.items()] if id(one) in originals})
+
+    def _restore(self) -> None:
+        for place, old, new in self._changes:
+            place.swap(new, old)
+
+    def _count(self) -> list[int]:
+        return [*map(sys.getrefcount, self._originals)]
+
+    def _search(self) -> None:
+        self._holders, self._changes = [], []
+        self._holders = _holders(self._originals)
+        self._changes = [
+            (place, old := place.get(), _replaced(old, self._by_id))
+            for holder in self._holders
+            if _package_of(holder) not in self._except_in
+            for place in _places(holder, self._by_id.keys())
+        ]
 
 
-def _holders(*functions: object) -> list[Any]:
-    """Each search scans the whole heap, and takes longer with more targets."""
+def _holders(functions: tuple[object, ...]) -> list[Any]:
     gc.unfreeze()  # frozen objects are not searched, and freezing again would keep this test's garbage for good
-    holders = [one for one in gc.get_referrers(*functions) if one is not functions]
+    holders = gc.get_referrers(*functions)
     if wrappers := [one for one in holders if type(one) is staticmethod]:
         holders += gc.get_referrers(*wrappers)
     inner = [one for one in holders if type(one) is tuple or _may_belong_to_class(one)]
@@ -110,9 +153,3 @@ def _replaced(old: Any, by_id: Mapping[int, Any]) -> object:
     if type(old) is tuple:
         return tuple(by_id.get(id(one), one) for one in old)
     return staticmethod(by_id[id(old.__func__)]) if type(old) is staticmethod else by_id.get(id(old), old)
-
-
-def _restore(place: _Place, old: object, new: object) -> None:
-    with suppress(AttributeError, ValueError):  # deleted meanwhile
-        if place.get() is new:
-            place.assign(old)

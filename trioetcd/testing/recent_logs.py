@@ -1,4 +1,4 @@
-"""The log of a test cluster, in memory."""
+"""The timeline of a test, in memory: the faults, the program's log and the members' logs."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import logging
 import re
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from heapq import merge
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
@@ -24,7 +24,7 @@ _FAULT_LINES_MAX: Final = 10_000
 _RECORDS_MAX: Final = 10_000
 _RECORDS_SHOWN: Final = 200
 _RECORD_CHARACTERS_MAX: Final = 300
-_PREFIX: Final = re.compile(r"^\S+ +(?:\w+ +test: )?")
+_PREFIX: Final = re.compile(rb"^\S+ +(?:\w+ +test: )?")
 """The members' time, and the level and logger of a fault."""
 
 
@@ -50,27 +50,25 @@ class RecentLogs:
 
     @contextmanager
     def recording(self, author: Callable[[], str | None]) -> Iterator[None]:
-        """Keep the program's `logging` records that have an author. A handler would not survive `dictConfig`."""
-        earlier, is_recording = logging.getLogRecordFactory(), True
+        """Keep the program's `logging` records that have an author.
 
-        def create(*args: Any, **options: Any) -> logging.LogRecord:
-            record = earlier(*args, **options)
-            if is_recording and record.name is not None and (name := author()) is not None:
-                with suppress(Exception):  # the program's handlers report a bad format
-                    error = f" ({record.exc_info[1]!r})" if record.exc_info else ""
-                    text = f"{record.levelname} {record.name}: {record.getMessage()}{error}".replace("\n", "\\n")
-                    line = f"-   [{name}] {text[:_RECORD_CHARACTERS_MAX]}\n"
-                    self._records.append(self._stamp(line.encode(errors="backslashreplace")))
-                    self._record_count += 1
-            return record
+        A handler would not survive `dictConfig`, and a record factory would run before the filters that redact secrets.
+        """
+        original, is_recording = logging.Logger.callHandlers, True
 
-        logging.setLogRecordFactory(create)
+        def call_handlers(logger: logging.Logger, record: logging.LogRecord) -> None:
+            original(logger, record)
+            if is_recording and (name := author()) is not None:
+                self._records.append(self._stamp(f"[{name}] {_describe(record)}\n".encode()))
+                self._record_count += 1
+
+        logging.Logger.callHandlers = call_handlers  # type: ignore[method-assign,assignment] # until the end
         try:
             yield
         finally:
             is_recording = False
-            if logging.getLogRecordFactory() is create:  # otherwise the program's own factory calls it
-                logging.setLogRecordFactory(earlier)
+            if logging.Logger.callHandlers is call_handlers:  # otherwise the program's own wrapper calls it
+                logging.Logger.callHandlers = original  # type: ignore[method-assign] # as it was
 
     def text(self) -> str:
         """Return all lines in order. Any thread may call this."""
@@ -81,13 +79,13 @@ class RecentLogs:
         if not self.has_test_begun:
             return self.text()
         records = [*self._records][0 if with_members else -_RECORDS_SHOWN :]
-        lines = sorted([*(self._members.lines if with_members else ()), *self._faults.lines, *records], key=_by_time)
+        others = [*(self._members.lines if with_members else ()), *self._faults.lines]
+        lines = [*records, *(one._replace(text=_PREFIX.sub(b"", one.text, count=1)) for one in others)]
         omitted = self._record_count - len(records)
         heading = f"({omitted} earlier log records are left out; --etcd-logs shows up to {_RECORDS_MAX})\n"
         return heading * bool(omitted) + "".join(
-            f"{datetime.fromtimestamp(at, UTC).astimezone():%Y-%m-%d %H:%M:%S.%f}"[:-3]
-            + _PREFIX.sub(" ", text.decode(), count=1)
-            for _, at, text in lines
+            f"{datetime.fromtimestamp(at, UTC).astimezone():%Y-%m-%d %H:%M:%S.%f}"[:-3] + f" {text.decode()}"
+            for _, at, text in sorted(lines, key=_by_time)
             if at is not None
         )
 
@@ -111,6 +109,19 @@ class _Lines(LogSink):
         self.lines.append(self._stamp(line))
 
     debug = info = warning = error = critical = msg
+
+
+def _describe(record: logging.LogRecord) -> str:
+    """Return one printable line of bounded length."""
+    try:
+        message = record.getMessage()
+    except Exception as error:  # noqa: BLE001 # `logging` does not let a bad format fail the program either
+        message = f"the message could not be formatted: {error!r}"
+    if record.exc_info and record.exc_info[1] is not None:
+        message += f" ({record.exc_info[1]!r})"
+    text = f"{record.levelname} {record.name}: {message}"
+    shown = "".join(one if one.isprintable() else repr(one)[1:-1] for one in text[:_RECORD_CHARACTERS_MAX])
+    return shown + "..." * (len(text) > _RECORD_CHARACTERS_MAX)
 
 
 def _by_time(line: _Line) -> tuple[float, int]:

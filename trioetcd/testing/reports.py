@@ -32,7 +32,7 @@ def _how_to_repeat(item: pytest.Item, seed: int, hash_seed: str, clocks: Clocks)
     words = ["pytest", test, f"--etcd-seed={seed}"]
     if clocks.start is not None:
         words.append(f"--etcd-start={clocks.start.astimezone(UTC).isoformat().replace('+00:00', 'Z')}")
-    lines = [f"Failed with seed {seed}. Repeat it, with --etcd-logs for the members' logs:"]
+    lines = [f"Failed with seed {seed}. Repeat it, with --log-level=INFO or --etcd-logs for more logs:"]
     if hash_seed.isdecimal():
         return "\n".join([*lines, f"PYTHONHASHSEED={hash_seed} {shlex.join(words)}"])
     # Python does not reveal a random hash seed, and no value of the variable would equal it.

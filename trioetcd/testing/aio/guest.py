@@ -18,7 +18,8 @@ from types import FrameType
 from typing import Any
 
 import trio
-import trio.testing
+
+from trioetcd.testing.simulation import jumping_clock
 
 
 class Guest:
@@ -27,7 +28,7 @@ class Guest:
     _nursery: trio.Nursery
 
     def __init__(self) -> None:
-        self.clock = trio.testing.MockClock(autojump_threshold=0)
+        self.clock = jumping_clock()
         self._scope = trio.CancelScope()
         self._steps: deque[Callable[[], object]] = deque()
         self._outcomes: list[Any] = []
@@ -62,12 +63,13 @@ class Guest:
         """Run the installed handlers, such as Ctrl-C's and pytest-timeout's, only between steps.
 
         An exception inside Trio would corrupt it. `on_interruption` also receives the handlers' exceptions.
+        Afterwards, each signal has its earlier handler, whatever the program has installed.
         """
         with ExitStack() as stack:
             if threading.current_thread() is threading.main_thread():
                 for number in signal.valid_signals():
-                    if callable(handler := signal.getsignal(number)):
-                        stack.callback(signal.signal, number, handler)
+                    stack.callback(_restore_handler, number, handler := signal.getsignal(number))
+                    if callable(handler):
                         signal.signal(number, partial(self._handle_signal, handler, on_interruption))
             yield
 
@@ -155,3 +157,8 @@ class Guest:
             sys.set_asyncgen_hooks(*theirs)
             self._is_active = False
             self._deliver_signals()
+
+
+def _restore_handler(number: int, handler: Any) -> None:
+    if handler is not None and signal.getsignal(number) is not handler:  # None stands for a handler in C
+        signal.signal(number, handler)

@@ -12,7 +12,7 @@ Whatever depends on real time either takes place while the simulation stands sti
 
     run_in_executor, asyncio.to_thread    the call completes first (see `threads`)
     time.sleep                            only the guest runs meanwhile
-    blocking calls, signal handlers       run as usual
+    blocking calls, real signals          are handled as usual
     the loop's sockets and subprocesses   refused
     any other thread that calls the loop  refused
 
@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import gc
+import inspect
 import math
 import selectors
 import threading
@@ -31,13 +31,13 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from contextvars import Context, copy_context
 from functools import partial
-from itertools import compress, repeat
 from random import Random
 from typing import Any, Final, NoReturn, Self, TypeVar
+from weakref import WeakSet
 
 from trioetcd.client.log import THREAD
 from trioetcd.testing.aio.guest import Guest
-from trioetcd.testing.aio.runs import OWNER, Cause, Run, Step
+from trioetcd.testing.aio.runs import OWNER, SIGNALS, Cause, Run, Step
 from trioetcd.testing.aio.threads import Threads
 
 H = TypeVar("H", bound=asyncio.Handle)
@@ -88,6 +88,7 @@ class _Simulated:
     def __init__(self, *args: Any, loop: VirtualLoop, **options: Any) -> None:
         self._hash = loop.random.getrandbits(60)
         super().__init__(*args, loop=loop, **options)  # type: ignore[call-arg] # a mixin
+        loop.futures.add(self)
 
     def __hash__(self) -> int:
         """Return a seeded number. Otherwise a `TaskGroup` would cancel its tasks in the order of their addresses."""
@@ -112,6 +113,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     Attributes:
         failure: the first error that ends the run, such as a refusal, which the program may have caught.
         failed: done soon after `failure` has been set.
+        futures: its tasks and futures that still exist, except those from a direct call of `asyncio.Future`.
         runs: those of the spawned processes, including the ones that have ended.
         is_ending: True once the remaining tasks are being cancelled.
         on_error: receives the errors that asyncio would log, unless the program has its own exception handler. It
@@ -123,6 +125,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.random = Random(f"{seed} asyncio")  # noqa: S311 # reproducible by design
         self.threads = Threads(self, self.random, self.refuse)
         self.failure: BaseException | None = None
+        self.futures: WeakSet[Any] = WeakSet()
         self.runs: list[Run] = []
         self.is_ending = False
         self.on_error: Callable[[dict[str, Any]], bool] = lambda _: True
@@ -163,15 +166,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         if run is not None and context is not None and context.get(OWNER) is not run:
             context.run(OWNER.set, run)
         task = super().create_task(coro, **options)
+        self.futures.add(task)  # it may come from the program's own factory
         if run is not None:
             run.add_task(task)
         return task
-
-    def finished_futures(self) -> list[asyncio.Future[Any]]:
-        """Return those that still exist. `gather` and other task factories create theirs without asking the loop."""
-        objects = gc.get_objects()  # `isinstance` would wake lazy proxies, and a loop in Python takes twice as long
-        futures = compress(objects, map(issubclass, map(type, objects), repeat(asyncio.Future)))
-        return [one for one in futures if one.done() and one.get_loop() is self]
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         if self.on_error(context):
@@ -181,6 +179,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
         self._waiter.is_woken = True
+        if isinstance(task := getattr(callback, "__self__", None), asyncio.Task):  # as from `asyncio.Task(...)`
+            self.futures.add(task)
         return self._schedule(super().call_soon, "program", callback, args, context)
 
     def call_at(  # type: ignore[override]
@@ -239,16 +239,19 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
         """A process keeps its own handlers, for `Process.send_signal`. Real signals are for pytest."""
-        if (run := OWNER.get()) is None:
+        if (run := OWNER.get()) is None or sig not in SIGNALS:
             super().add_signal_handler(sig, callback, *args)
+        elif inspect.iscoroutine(callback) or inspect.iscoroutinefunction(callback):
+            raise TypeError("a signal handler cannot be a coroutine; pass a function that creates a task")
         else:
             context = copy_context()
             run.handlers[sig] = lambda *_: self.call_soon(callback, *args, context=context)
 
     def remove_signal_handler(self, sig: int) -> bool:
-        if (run := OWNER.get()) is None:
+        if (run := OWNER.get()) is None or sig not in SIGNALS:
             return super().remove_signal_handler(sig)
-        return run.handlers.pop(sig, None) is not None
+        earlier, run.handlers[sig] = run.handlers[sig], SIGNALS[sig]
+        return earlier is not SIGNALS[sig]
 
     def stop(self) -> None:
         """This is a common handler of SIGTERM, and ends only the caller's process."""

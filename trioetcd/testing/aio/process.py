@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import signal
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, copy_context
 from functools import partial
@@ -12,7 +13,7 @@ from typing import Any, Final
 
 from trioetcd.log import Logger
 from trioetcd.testing.aio.loop import Task, VirtualLoop
-from trioetcd.testing.aio.runs import OWNER, Cause, Run
+from trioetcd.testing.aio.runs import OWNER, SIGNALS, Cause, Machine, Run
 from trioetcd.testing.network import MemoryNetwork
 
 _CLIENT_LAG_SECONDS: Final = 0.005
@@ -29,28 +30,32 @@ class Process:
     when the function returns, and its other tasks are then cancelled, as in `asyncio.run`. If the function raises an
     error, or the process calls `sys.exit` with a failure before `terminate`, the test fails immediately.
 
-    It has its own signal handlers and `env`. Its host name is its name, and each restart gets a new PID and address.
-    Code in site-packages sees the real PID. Only `os.kill` and `psutil.Process` accept the simulated one.
+    It has its own host name, which a restart keeps, and which is the default owner of its locks. `socket.gethostname`,
+    `socket.getfqdn`, `platform.node` and `os.uname` return it, and it resolves to a loopback address of its own. Each
+    start gets a copy of `os.environ`, and no handlers for SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2.
 
-    Processes share one interpreter. Module globals survive a restart, a crash does not release a shared `asyncio.Lock`,
-    and a blocking call stops all processes. A process stops only at an `await`, so never inside a call in a thread.
+    Processes share one interpreter, and with it the process ID and all that modules compute on import. Module globals
+    survive a restart, a crash does not release a shared `asyncio.Lock`, a blocking call stops all processes, and
+    `os._exit` ends pytest. A process stops only at an `await`, so never inside a call in a thread.
+
+    These see the real host name and environment: subprocesses, C code, the program's own threads, `os.environb`,
+    `platform.uname`, and a `socket.gethostname` that a Pydantic field or a list held before the first `spawn`.
 
     Attributes:
-        name: identifies the process in the log of faults.
+        name: identifies the process in a failure's report.
     """
 
     def __init__(
         self,
         main: Callable[[], Awaitable[object]],
-        name: str,
-        env: Mapping[str, str],
+        machine: Machine,
         restart_on: Errors,
         loop: VirtualLoop,
         network: MemoryNetwork,
         log: Logger,
     ) -> None:
-        self.name = name
-        self._env, self._restart_on = dict(env), restart_on
+        self.name = machine.name
+        self._machine, self._restart_on = machine, restart_on
         self._dismissed: set[Run] = set()  # by `crash` or `terminate`, so `restart_on` does not apply
         self._main, self._loop, self._network, self._log = main, loop, network, log
         self._context = copy_context()
@@ -82,7 +87,9 @@ class Process:
         self._run.crash()
 
     def terminate(self, grace: float = 30.0) -> None:
-        """Send SIGTERM, and crash the process if it has not ended after `grace` seconds. Then call `wait`."""
+        """Send SIGTERM, and crash the process if it has not ended after `grace` seconds. `wait` waits for either."""
+        if not 0 <= grace < math.inf:
+            raise ValueError(f"expected a finite, non-negative number of seconds for grace, not {grace!r}")
         self._note("terminate")
         self._dismissed.add(self._run)
         self._loop.call_later(grace, self._end_grace, self._run, context=Context())
@@ -90,7 +97,10 @@ class Process:
 
     def send_signal(self, number: int) -> None:
         """Call the process's handler. Without one, SIGINT cancels its tasks, and any other signal crashes it."""
-        self._note(signal.Signals(number).name)
+        if number not in SIGNALS:
+            names = ", ".join(signal.Signals(one).name for one in SIGNALS)
+            raise ValueError(f"expected one of {names}, not {number!r}; see also crash() and freeze()")
+        self._note("send_signal", signal=signal.Signals(number).name)
         self._run.signal(number)
 
     async def wait(self) -> None:
@@ -99,6 +109,7 @@ class Process:
 
     def restart(self) -> None:
         """Call the function again, in a new process with the same name. If the old one still exists, it crashes."""
+        self._check_caller("restart")
         if not self._run.has_crashed and not all(task.done() for task in self._run.tasks):
             self._note("crash")
         self._run.crash()  # one that has ended may still have timers, or be frozen
@@ -110,16 +121,25 @@ class Process:
 
     @property
     def _has_ended(self) -> bool:
-        return self._run.ended.done()
+        return self._run.ended.done() or self._loop.is_ending
 
     @property
     def _handles_sigterm(self) -> bool:
-        return callable(self._run.handlers.get(signal.SIGTERM))
+        return callable(self._run.handlers[signal.SIGTERM])
 
     def _end_grace(self, run: Run) -> None:
         if not run.ended.done() and not self._loop.is_ending:
             self._log.info("crash", process=self.name, reason="its grace period is over")
             run.crash()
+
+    def _note_fatal_signal(self, number: int) -> None:
+        self._log.info("crash", process=self.name, reason=f"it has no handler for {signal.Signals(number).name}")
+
+    def _after_end(self, run: Run, _: object) -> None:
+        if self._restart_on or run in self._dismissed:
+            run.crash()  # which stops its timers, and any client that it has left open
+        if self._restart_on:
+            self._loop.call_later(_RESTART_SECONDS, self._supervise, run)
 
     def _supervise(self, run: Run) -> None:
         if run is self._run and run not in self._dismissed and not self._loop.is_ending:
@@ -130,19 +150,22 @@ class Process:
             self._note("thaw")
             self._run.thaw(client_lag_seconds)
 
-    def _note(self, fault: str) -> None:
+    def _check_caller(self, fault: str) -> None:
         if not self._loop.is_own_thread or self._loop.is_closed():
             raise RuntimeError(f"call {fault}() during the test, and in its own thread")
+
+    def _note(self, fault: str, **details: str) -> None:
+        self._check_caller(fault)
         self._faults += 1
-        self._log.info(fault, process=self.name)
+        self._log.info(fault, process=self.name, **details)
 
     def _start(self, fault: str) -> None:
         self._note(fault)
-        self._run = run = Run(self.name, len(self._loop.runs), self._env, self._loop, self._loop.guest, self._network)
+        # In the context of `spawn`, so that a restart does not inherit its caller's environment.
+        self._run = run = self._context.run(Run, self._machine, self._loop, self._loop.guest, self._network)
         run.before_step, run.on_exit = self._before_step, partial(self._exit, run)
-        if self._restart_on:
-            restart = partial(self._loop.call_later, _RESTART_SECONDS, self._supervise, run)
-            run.ended.add_done_callback(lambda _: restart(), context=Context())
+        run.on_fatal_signal = self._note_fatal_signal
+        run.ended.add_done_callback(partial(self._after_end, run), context=Context())
         self._loop.runs.append(run)
         # The program's task factory may be eager, and `random_faults` calls this from Trio.
         self._task = Task(self._live(run), loop=self._loop, name=self.name, context=run.context(self._context))
@@ -168,7 +191,7 @@ class Process:
         if run.has_crashed or self._loop.is_ending:
             return
         is_clean = isinstance(error, SystemExit) and (error.code in (None, 0) or run in self._dismissed)
-        if not is_clean and not _matches(error, self._restart_on):
+        if not is_clean and not _matches(error, self._restart_on) and error is not self._loop.failure:
             hint = " If it should restart, pass restart_on=SystemExit to spawn." * isinstance(error, SystemExit)
             error.add_note(f"This error ended the process {self.name!r}.{hint}")
             self._loop.fail(error)

@@ -53,7 +53,7 @@ class Program(Generic[T]):
     def run(self, overrun: asyncio.Future[str]) -> T:
         """Raise StillRunning with the message in `overrun`, if that is done first."""
         try:
-            with _anyio_threads_in_executor(self._loop), separate_task_lists(self._loop):
+            with _anyio_threads_in_executor(self._loop), separate_task_lists(self._loop), _noting_gathers(self._loop):
                 result = self._run(overrun)
         except BaseException as error:
             for other in self._unhandled:
@@ -136,7 +136,7 @@ class Program(Generic[T]):
     def _collect_errors(self) -> None:
         if self._main.done() and not self._main.cancelled():
             self._main.exception()  # another error may take precedence, and asyncio must not log this one later
-        for future in self._loop.finished_futures():
+        for future in [one for one in self._loop.futures if one.done()]:
             future.__del__()  # reports an error that nobody has retrieved, without waiting for the garbage collector
 
     def _record(self, context: dict[str, Any]) -> bool:
@@ -195,6 +195,25 @@ def _is_from_closed_client(error: BaseException) -> bool:
 def _is_from_closing_generators(error: BaseException | None) -> bool:
     """At the end, asyncio closes an unfinished generator at the same time as those behind its `async with` blocks."""
     return isinstance(error, RuntimeError) and str(error).endswith(_GENERATOR_CLASHES)
+
+
+@contextmanager
+def _noting_gathers(loop: VirtualLoop) -> Iterator[None]:
+    """`gather` creates its future without asking the loop, and that future takes over its tasks' first error."""
+    namespace = vars(asyncio.tasks)
+    original = namespace.get("_GatheringFuture")  # undocumented; without it, such an error may only be logged
+
+    def create(*args: Any, **options: Any) -> Any:
+        future = cast("Any", original)(*args, **options)
+        if future.get_loop() is loop:
+            loop.futures.add(future)
+        return future
+
+    namespace["_GatheringFuture"] = create
+    try:
+        yield
+    finally:
+        namespace["_GatheringFuture"] = original
 
 
 @contextmanager

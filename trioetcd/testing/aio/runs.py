@@ -19,7 +19,7 @@ import signal
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 from weakref import WeakSet
 
 from trioetcd.client.bridge.thread import TrioThread
@@ -31,14 +31,27 @@ Cause = Literal["timer", "client", "program"]
 
 OWNER: Final[ContextVar[Run | None]] = ContextVar("the run of a spawned process", default=None)
 
-SIGNALS: Final = frozenset(
-    one for one in signal.Signals if one.name in {"SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2"}
-)
-"""Those that one process sends to another, and for which `signal.signal` only affects the caller's run."""
+SIGNALS: Final[Mapping[int, Any]] = {
+    one: signal.default_int_handler if one is signal.SIGINT else signal.SIG_DFL
+    for one in signal.Signals
+    if one.name in {"SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2"}
+}
+"""The signals that belong to a run, with their default handlers. The kernel sends the others, such as SIGALRM."""
 
-_FIRST_PID: Final = 5_000_001
 _REACTION_SECONDS: Final = 1.0
 """A crash may have kept a run from retrieving the error of a task that failed within this time before it stopped."""
+
+
+class Machine(NamedTuple):
+    """What the runs of a process have in common."""
+
+    name: str
+    address: str
+    env: Mapping[str, str]
+
+    @property
+    def host(self) -> str:
+        return self.env["HOSTNAME"]
 
 
 class Step:
@@ -71,29 +84,22 @@ class Run:
     Attributes:
         before_step: called before each callback, and may stop the run.
         on_exit: called when a task or callback raises SystemExit.
-        handlers: of signals, as for `signal.signal`.
+        on_fatal_signal: called before a signal without a handler crashes the run.
+        handlers: of `SIGNALS`, as for `signal.signal`.
         ended: done once it has crashed, or its tasks have finished after `wind_up`.
     """
 
-    def __init__(
-        self,
-        name: str,
-        number: int,
-        env: Mapping[str, str],
-        loop: asyncio.AbstractEventLoop,
-        guest: Guest,
-        network: MemoryNetwork,
-    ) -> None:
-        self.name, self.network_name = name, PROCESS_PREFIX + name
-        self.env = {"HOSTNAME": name, **env}
-        self.host, self.address = self.env["HOSTNAME"], f"127.1.{number // 250 % 250}.{number % 250 + 1}"
-        self.pid, self.real_pid = _FIRST_PID + number, os.getpid()
+    def __init__(self, machine: Machine, loop: asyncio.AbstractEventLoop, guest: Guest, network: MemoryNetwork) -> None:
+        self.machine, self.network_name = machine, PROCESS_PREFIX + machine.name
+        self.env = {**os.environ, **machine.env}
+        self.pid = os.getpid()  # a forked child inherits `OWNER`, but is not part of the run
         self.ended: asyncio.Future[None] = asyncio.Future(loop=loop)  # `create_future` would draw from the seed
         self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
         self.clients: list[TrioThread] = []
-        self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
+        self.handlers = dict(SIGNALS)
         self.is_stopped = self.has_crashed = self.is_exiting = False
         self.on_exit: Callable[[SystemExit], None] = lambda _: None
+        self.on_fatal_signal: Callable[[int], None] = lambda _: None
         self.before_step: Callable[[Cause], None] = lambda _: None
         self._loop, self._guest, self._network = loop, guest, network
         self._stopped_at = 0.0
@@ -113,7 +119,7 @@ class Run:
     def context(self, base: Context | None = None) -> Context:
         context = Context() if base is None else base.copy()
         context.run(OWNER.set, self)
-        context.run(LOCK_OWNER.set, os.fsencode(f"{self.host} pid {self.pid}"))
+        context.run(LOCK_OWNER.set, os.fsencode(self.machine.host))
         return context
 
     def add_task(self, task: asyncio.Task[Any]) -> None:
@@ -144,18 +150,22 @@ class Run:
 
     def signal(self, number: int) -> None:
         """Call the handler in the run's next step. Without one, the run crashes."""
-        handler = self.handlers.get(number, signal.SIG_DFL)
+        handler = self.handlers[number]
 
         def handle() -> None:
+            if self.ended.done():
+                return
+            if not callable(handler):
+                self.on_fatal_signal(number)
+                self.crash()
+                return
             try:
                 handler(number, None)
             except KeyboardInterrupt:  # it must not stop pytest
                 self.on_exit(SystemExit(128 + number))
 
-        if callable(handler):
-            self._loop.call_soon_threadsafe(handle, context=self.context())
-        elif handler is not signal.SIG_IGN:
-            self._loop.call_soon_threadsafe(self.crash, context=Context())
+        if handler != signal.SIG_IGN:  # only a handler has to wait for a thaw
+            self._loop.call_soon_threadsafe(handle, context=self.context() if callable(handler) else Context())
 
     def wind_up(self) -> None:
         """Cancel the tasks, as `asyncio.run` does. A second cancellation would abort their cleanup."""
@@ -165,7 +175,8 @@ class Run:
 
         def finish(task: asyncio.Task[Any] | None) -> None:
             left.discard(task)
-            if not left:
+            if not left and not self.has_crashed:
+                self._recently_ended.clear()  # it had its chance to retrieve their errors
                 self._end()
 
         for task in sorted(left, key=hash):

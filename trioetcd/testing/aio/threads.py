@@ -31,9 +31,8 @@ _INTERPRETER_POOLS: Final = getattr(concurrent.futures, "InterpreterPoolExecutor
 
 class _Call(NamedTuple):
     late: concurrent.futures.Future[Any]
-    run: Callable[
-        [], tuple[concurrent.futures.Future[Any], float]
-    ]  # cached; returns the outcome, and the seconds slept
+    run: Callable[[], tuple[concurrent.futures.Future[Any], float]]
+    """Makes the call only once, and returns its outcome and the seconds that it slept."""
 
 
 class _Workers:
@@ -76,7 +75,8 @@ class Threads:
             if run is not None and run.has_crashed:
                 late.cancel()
                 return
-            call, workers = _Call(late, cache(partial(self._call, run, pool, function, args))), self._workers_of(pool)
+            call = _Call(late, cache(partial(self._call, run, pool, function, args)))
+            workers = self._workers_of(pool, run)
             if workers.free:
                 self._start(call, workers)
             else:
@@ -99,10 +99,10 @@ class Threads:
         if self.default_executor is not None:
             self.default_executor.shutdown(wait=False)
 
-    def _workers_of(self, executor: Executor | None) -> _Workers:
+    def _workers_of(self, executor: Executor | None, run: Run | None) -> _Workers:
         if executor is None:
             return _Workers(None)
-        return self._workers.setdefault(executor, {}).setdefault(OWNER.get(), _Workers(executor))
+        return self._workers.setdefault(executor, {}).setdefault(run, _Workers(executor))
 
     def _shut_down(self, executor: Any, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002 # as in `Executor`
         """An executor accepts no calls afterwards, so the queued ones run now. Their outcomes arrive in their turn."""

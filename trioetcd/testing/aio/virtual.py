@@ -13,7 +13,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mappi
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
 from datetime import datetime
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from ipaddress import IPv4Address
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import trio
 
@@ -23,7 +24,7 @@ from trioetcd.testing.aio.clients import GuestRunner, SimulatedClients
 from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.aio.process import Errors, Process
 from trioetcd.testing.aio.program import Program
-from trioetcd.testing.aio.runs import OWNER, Run
+from trioetcd.testing.aio.runs import OWNER, Machine, Run
 from trioetcd.testing.aio.system import separate_systems
 from trioetcd.testing.clocks import Clocks
 from trioetcd.testing.member import MemoryMember
@@ -32,6 +33,8 @@ from trioetcd.testing.virtual import VirtualEtcd
 
 T = TypeVar("T")
 P = ParamSpec("P")
+
+_FIRST_ADDRESS: Final = IPv4Address("127.1.0.1")
 
 
 def _call(
@@ -62,7 +65,7 @@ def _author(loop: VirtualLoop) -> str | None:
     run = OWNER.get()
     if loop.program_time() is None or (run is not None and run.has_crashed):
         return None
-    return "test" if run is None else run.name
+    return ("test" if run is None else run.machine.name) + ", after the test" * loop.is_ending
 
 
 class AioVirtualEtcd:
@@ -75,8 +78,9 @@ class AioVirtualEtcd:
     other faults in each run unless `start` is set. `time.monotonic` starts at the real one, but `loop.time` near zero.
 
     These stay real: `secrets`, blocking I/O, the times of files and SQLite, the clocks of the program's own threads,
-    and a `time.monotonic` that a Pydantic field or a list held before the run. The seed does not determine the order of
-    `as_completed(coroutines)`, of anyio's cancellations, or of garbage collection.
+    Pydantic's `PastDatetime` and `FutureDatetime`, and a `time.monotonic` that a Pydantic field or a list held before
+    the test. The seed does not determine the order of `as_completed(coroutines)`, of anyio's cancellations, or of
+    garbage collection.
 
     Args:
         start: Where the virtual wall clock begins, such as "2030-01-01T00:00Z".
@@ -148,8 +152,7 @@ class AioVirtualEtcd:
         `main` should open its own client, because one that it shares with the test keeps renewing its leases.
 
         Args:
-            env: Variables that only this process finds in `os.environ`. HOSTNAME, which defaults to `name`, is also its
-                host name. Modules read theirs once, on import, and subprocesses do not inherit them.
+            env: Variables to add to this process's `os.environ`. HOSTNAME, which defaults to `name`, is its host name.
             restart_on: The errors that do not fail the test, such as `SystemExit`. If it is set, the process restarts a
                 second after it has ended, as under a supervisor, except after `crash` or `terminate`.
         """
@@ -164,14 +167,16 @@ class AioVirtualEtcd:
             raise ValueError(f"expected a name that no other process has, not {name!r}; or call that one's restart()")
         if not isinstance(loop, VirtualLoop):
             raise RuntimeError("call spawn() in the test's own event loop")
-        if not all(isinstance(one, str) for pair in (env or {}).items() for one in pair):
-            raise TypeError(f"expected only strings in env, not {env!r}")
+        variables = {"HOSTNAME": name, **(env or {})}
+        if bad := [key for key, value in variables.items() if not isinstance(key, str) or not isinstance(value, str)]:
+            raise TypeError(f"expected only strings in env, but {bad} or their values are of another type")
         kinds = restart_on if isinstance(restart_on, tuple) else (restart_on,)
         if not all(isinstance(one, type) and issubclass(one, BaseException) for one in kinds):
             raise TypeError(f"expected errors such as SystemExit for restart_on, not {restart_on!r}")
         if not processes:
             self._until_end.enter_context(separate_systems())
-        process = Process(main, name, env or {}, restart_on, loop, etcd.cluster.network, etcd._log)  # noqa: SLF001 # not API
+        machine = Machine(name, str(_FIRST_ADDRESS + len(processes)), variables)
+        process = Process(main, machine, restart_on, loop, etcd.cluster.network, etcd._log)  # noqa: SLF001 # not API
         processes.append(process)
         return process
 
@@ -191,7 +196,8 @@ class AioVirtualEtcd:
         """Like `asyncio.run(main())`, on virtual time and beside the cluster. It also seeds the `random` module.
 
         An error that nobody retrieves is raised at the end, even one from a task's final cleanup, unless `gather`
-        discards it or the program sets the loop's exception handler.
+        discards it or the program sets the loop's exception handler. A future from a direct call of `asyncio.Future`
+        counts only once it has been freed.
 
         Raises:
             TimeoutError: `main` ran for `seconds` that `advance` did not skip, or a task ignored its cancellation.
