@@ -48,6 +48,18 @@ async def test_records_and_faults_are_in_order_and_name_their_process(virtual_et
     ]
 
 
+async def test_a_frozen_process_does_not_seem_to_run(virtual_etcd_aio):
+    async def main():
+        async with virtual_etcd_aio.connect() as client, client.lock("job", ttl=2):
+            await asyncio.Event().wait()
+
+    process = virtual_etcd_aio.spawn(main, "a")
+    await asyncio.sleep(0.5)
+    process.freeze()
+    await asyncio.sleep(3)
+    assert set(re.findall(r"^\d+ \[(.*?)\]", "\n".join(timeline(virtual_etcd_aio)), re.MULTILINE)) == {"a, frozen"}
+
+
 async def test_a_trio_test_has_a_timeline_too(virtual_etcd):
     LOG.warning("before")
     await virtual_etcd.cut_connections()

@@ -65,7 +65,10 @@ def _author(loop: VirtualLoop) -> str | None:
     run = OWNER.get()
     if loop.program_time() is None or (run is not None and run.has_crashed):
         return None
-    return ("test" if run is None else run.machine.name) + ", after the test" * loop.is_ending
+    name = "test" if run is None else run.machine.name
+    if run is not None and run.is_stopped:  # only its client logs then, which a real one would do after the thaw
+        return f"{name}, frozen"
+    return f"{name}, after the test" if loop.is_ending else name
 
 
 class AioVirtualEtcd:
