@@ -25,6 +25,7 @@ GOOD = {
     "X-Etcd-Cluster-ID": "c1",
     "X-Server-Version": "3.5.1",
     "X-Min-Cluster-Version": "3.0.0",
+    "X-Release": "2.0.0",
     "X-PeerURLs": "http://m2:2380",
 }
 UPGRADE = {
@@ -70,6 +71,8 @@ STREAM_REFUSALS = [
     ({"X-Server-From": "1" * 17}, 400, b"bad header"),
     ({"X-Server-Version": "three"}, 400, b"bad header"),
     ({"X-Server-Version": "2.3.\xff"}, 412, b"incompatible version"),
+    ({"X-Release": None}, 412, b"member 2 runs trioetcd 1.6.0 or earlier, which is too old"),
+    ({"X-Release": "1.9.0"}, 412, b"member 2 runs trioetcd 1.9.0, which is too old"),
     ({"Upgrade": None}, 426, b"this path requires a WebSocket upgrade"),
 ]
 
