@@ -25,6 +25,7 @@ from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs
 from trioetcd.storage.identity.history import NO_HISTORY
 from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.requests import RaftRequest
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME, MemoryMember, open_client
 from trioetcd.tools.standby.forced_promotion import force_promotion
@@ -54,6 +55,12 @@ def root_client(cluster: MemoryCluster, password: str = "secret") -> Any:
 
 def machine_of(cluster: MemoryCluster) -> StateMachine:
     return max((member.parts.machine for member in cluster.running), key=lambda machine: machine.applied.index)
+
+
+async def add_user_although_retired(cluster: MemoryCluster, name: str) -> None:
+    """A fenced etcd accepts this request from a client."""
+    leader = await cluster.wait_leader()
+    await leader.parts.proposals.submit(RaftRequest(m.AuthUserAddRequest(name=name)))
 
 
 def replicated_state(machine: StateMachine) -> object:

@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -87,11 +88,30 @@ def test_the_former_source_becomes_a_standby_after_a_promotion(clusters: Cluster
 
 
 @pytest.mark.slow
-def test_a_promotion_does_not_drop_v2_keys_silently(clusters: Clusters) -> None:
+@pytest.mark.parametrize("name", ["a", "_hidden", "_hidden/a"])
+def test_a_promotion_does_not_drop_v2_keys_silently(clusters: Clusters, name: str) -> None:
     with Connection((clusters.source.host, clusters.source.port)) as connection:
-        assert connection.request("PUT", "/v2/keys/a?value=1").status == 201
+        assert connection.request("PUT", f"/v2/keys/{name}?value=1").status == 201
     (flag,) = re.findall(r"has v2 keys.* pass (--\S+)", clusters.run("promote SOURCE --fence-source", fails=True))
     assert "Promoted" in clusters.run(f"promote SOURCE --fence-source {flag}")
+
+
+@pytest.mark.slow
+def test_a_source_whose_v2_keys_were_deleted_is_promoted(clusters: Clusters) -> None:
+    with Connection((clusters.source.host, clusters.source.port)) as connection:
+        assert connection.request("PUT", "/v2/keys/_hidden?value=1").status == 201
+        assert connection.request("DELETE", "/v2/keys/_hidden").status == 200
+    assert "Promoted" in clusters.run("promote SOURCE --fence-source")
+
+
+@pytest.mark.slow
+def test_a_source_that_does_not_report_its_v2_keys_is_judged_by_their_listing(clusters: Clusters, monkeypatch) -> None:
+    monkeypatch.setattr("trioetcd.node.service.standby.V2Keys", SimpleNamespace(SOME=0, NONE=0))
+    with Connection((clusters.source.host, clusters.source.port)) as connection:
+        assert connection.request("PUT", "/v2/keys/a?value=1").status == 201
+        assert "has v2 keys" in clusters.run("promote SOURCE --fence-source", fails=True)
+        assert connection.request("DELETE", "/v2/keys/a").status == 200
+    assert "Promoted" in clusters.run("promote SOURCE --fence-source")
 
 
 @pytest.mark.process

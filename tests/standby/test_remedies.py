@@ -12,6 +12,7 @@ from trio.testing import MockClock
 from tests.standby.rig import (
     Intercepted,
     Pair,
+    add_user_although_retired,
     enable_auth,
     machine_of,
     open_pair,
@@ -231,7 +232,7 @@ async def test_a_former_source_with_its_own_users_is_discarded_in_either_way(
 ) -> None:
     await pair.promote()
     pair = pair.reversed()
-    await pair.standby_client.call(m.AuthUserAddRequest(name="only here", password="pw"))
+    await add_user_although_retired(pair.standby, "only here")
     await pair.source_client.put("k", "v")
     with pytest.raises(Diverged, match=f"`{remedy}`"):
         await pair.rejoin(may_discard=True)

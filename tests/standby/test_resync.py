@@ -13,6 +13,7 @@ from tests.node.faults import power_off_at
 from tests.standby.rig import (
     Intercepted,
     Pair,
+    add_user_although_retired,
     enable_auth,
     machine_of,
     open_pair,
@@ -228,7 +229,7 @@ async def test_rejoin_needs_confirmation_if_a_user_was_added_after_fencing(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
     await pair.promote()
-    await pair.source_client.call(m.AuthUserAddRequest(name="alice", password="pw"))
+    await add_user_although_retired(pair.source, "alice")
     with pytest.raises(Diverged, match="users or roles changed"):
         await pair.reversed().rejoin()
     with pytest.raises(Diverged, match="must be compacted at a revision above 2"):

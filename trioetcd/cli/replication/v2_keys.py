@@ -6,13 +6,23 @@ from http import HTTPStatus
 
 import trio
 
+from trioetcd.api.standby import V2Keys
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.ctl.settings import Settings
+from trioetcd.client import Client
+from trioetcd.tools.standby.ancestry import read_any_status
 
 
-async def refuse_v2_keys(source: Settings) -> None:
-    """Raise `Refusal` if a member serves v2 keys, or requires a v2 login. Only that API reveals them."""
+async def refuse_v2_keys(client: Client, source: Settings) -> None:
+    """Raise `Refusal` if a member serves v2 keys.
+
+    A source that does not report them, such as etcd, is judged by the listing of its root. That omits the names that
+    begin with `_`, and may require a v2 login, which then counts as keys.
+    """
+    reported = (await read_any_status(client)).v2_keys
+    if reported == V2Keys.NONE:
+        return
     serving = []
 
     async def check(endpoint: str) -> None:
@@ -22,7 +32,8 @@ async def refuse_v2_keys(source: Settings) -> None:
             )
         except UNREADABLE:  # the API is off, or this member is down, which does not prevent a promotion
             return
-        if response.status == HTTPStatus.UNAUTHORIZED or b'"nodes":[{' in response.body:
+        has_keys = reported == V2Keys.SOME or b'"nodes":[{' in response.body
+        if response.status == HTTPStatus.UNAUTHORIZED or (response.status == HTTPStatus.OK and has_keys):
             serving.append(endpoint)
 
     async with trio.open_nursery() as nursery:
@@ -31,5 +42,6 @@ async def refuse_v2_keys(source: Settings) -> None:
     if serving:
         raise Refusal(
             f"the source has v2 keys at {min(serving)}, whose changes the standby lacks: copy them with a v2 client "
-            "after the promotion, and pass --ignore-v2-keys"
+            "after the promotion, including those whose names begin with _, which are not listed, and pass "
+            "--ignore-v2-keys"
         )

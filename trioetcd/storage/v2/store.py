@@ -18,7 +18,7 @@ from trioetcd.storage.schema import V2_DIRECTORY_UPDATED, V2_STATE
 from trioetcd.storage.state_component import Component
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.events import Event, History, NodeInfo, ttl_seconds
-from trioetcd.storage.v2.request import V2DirectoryUpdate, V2Request
+from trioetcd.storage.v2.request import KEYS_PATH, V2DirectoryUpdate, V2Request
 from trioetcd.storage.v2.tree import NAMESPACES, Directory, File, Node, Tree, as_node
 from trioetcd.storage.v2.watchers import Watcher, Watchers
 from trioetcd.storage.writes import PendingWrites
@@ -69,6 +69,12 @@ class V2Store(Component):
     def is_begun(self) -> bool:
         """Whether the store has ever been modified."""
         return self.index > _FIRST_INDEX
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether clients have stored any key or directory."""
+        keys = self.tree.root.children[KEYS_PATH[1:]]
+        return isinstance(keys, Directory) and bool(keys.children)
 
     # -- apply
 
