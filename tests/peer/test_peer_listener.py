@@ -11,6 +11,7 @@ from structlog.testing import LogCapture
 from trio.testing import memory_stream_pair
 
 from tests.net.tls.authority import DefectiveTls, connected
+from trioetcd.config.version import too_old
 from trioetcd.net.http11 import ClientConnection, ServerGone
 from trioetcd.net.tls.listener import TlsListener
 from trioetcd.node.protocols import HashUnavailable, PeerHash
@@ -71,8 +72,8 @@ STREAM_REFUSALS = [
     ({"X-Server-From": "1" * 17}, 400, b"bad header"),
     ({"X-Server-Version": "three"}, 400, b"bad header"),
     ({"X-Server-Version": "2.3.\xff"}, 412, b"incompatible version"),
-    ({"X-Release": None}, 412, b"member 2 runs trioetcd 1.6.0 or earlier, which is too old"),
-    ({"X-Release": "1.9.0"}, 412, b"member 2 runs trioetcd 1.9.0, which is too old"),
+    ({"X-Release": None}, 412, too_old("member 2", "1.6.0 or earlier").encode()),
+    ({"X-Release": "1.9.0"}, 412, too_old("member 2", "1.9.0").encode()),
     ({"Upgrade": None}, 426, b"this path requires a WebSocket upgrade"),
 ]
 
