@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 from itertools import count
 from random import Random
@@ -12,6 +13,8 @@ import trio
 from tests.harness.earlier_members import config_for, module_of
 from trioetcd.config import InitialMember, StartRefused, Url
 from trioetcd.log import null_logger
+from trioetcd.node.startup.former_data import FormerData, read_open_data
+from trioetcd.node.startup.restored_members import choose_identity
 from trioetcd.raft import LogLost
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
@@ -64,7 +67,18 @@ def restore_member(member, snapshot, **options):
     restore_pairs(member, read_snapshot(snapshot), member.config, **options)
 
 
-def restore_pairs(member, pairs, config, *, bump=0, release=None, is_etcdutl=False):
+def restore_over(member, snapshot):
+    """Replace a stopped member's data, if any, as the start after `trioetcd restore` does."""
+    former, layout = FormerData(), member.config.layout
+    member._off = False
+    if member.filesystem.exists(layout.member):
+        with closing(member.engines.open(create=False)) as engine:
+            former = read_open_data(engine, layout, member.filesystem)
+    identity = choose_identity(member.config, member.config.initial_members, former, ())
+    restore_member(member, snapshot, bump=None, identity=identity)
+
+
+def restore_pairs(member, pairs, config, *, bump=0, release=None, is_etcdutl=False, identity=None):
     """With `is_etcdutl`, leave what a member makes of a directory that `etcdutl` restored: its log starts in term 1.
 
     A `bump` of None leaves a gap, as the plain command does.
@@ -79,7 +93,6 @@ def restore_pairs(member, pairs, config, *, bump=0, release=None, is_etcdutl=Fal
         if is_etcdutl:
             machine.applied = machine.applied._replace(index=len(config.initial_cluster), term=1)
 
-    identity = None
     if is_etcdutl:
         members = module.initial_members(config)
         cluster_id = module.compute_cluster_id([one.id for one in members])

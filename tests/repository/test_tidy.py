@@ -46,6 +46,7 @@ BANS = (
             "client/bridge/thread.py",  # the clock of the clients' own event loop
             "storage/engine/leveldb.py",  # sleeps in a thread while LevelDB's own thread works
             "testing/clocks.py",  # replaces the clocks of a tested program
+            "testing/simulation.py",  # the real clock behind Trio's mock clock
         ),
     ),
     Ban(
@@ -132,10 +133,11 @@ BANS = (
         owners=(
             *("cli/member/serve.py", "cli/proxy/gateway.py", "cli/proxy/grpc_proxy.py"),
             *("cli/member/config_command.py", "cli/commands.py", "cli/ctl/", "cli/stores.py"),
-            *("cli/member/local_cluster.py", "cli/files/new_member.py"),
+            *("cli/member/local_cluster.py", "cli/member/restore_command.py", "cli/files/new_member.py"),
             "client/environment.py",  # `connect()` without endpoints
             "storage/engine/closed_copy.py",  # TMPDIR, for offline commands
             "testing/fixtures.py",  # PYTHONHASHSEED
+            *("testing/aio/runs.py", "testing/aio/system.py"),  # each simulated process has a copy
         ),
     ),
     Ban("os.getenv", "the environment is read once, by the command"),

@@ -2,6 +2,7 @@
 
     python -m tests lost-writes --seed 100 --count 20
 
+A restore may go back to any earlier snapshot, and some members may have lost their disks before it.
 The test records the keys at every revision that the cluster still has, and checks four rules:
 
 1. No revision is used twice, and no member or standby serves a lost one.
@@ -27,7 +28,7 @@ import pytest
 import trio
 
 from tests.backup.backups import Backups, hash_of
-from tests.harness.mistakes import configure, copy_disk, kill_all, listing, restore_member, save_snapshot, set_disk
+from tests.harness.mistakes import configure, copy_disk, kill_all, listing, restore_over, save_snapshot, set_disk
 from tests.harness.seeds import run_seeds
 from tests.standby.rig import Pair, machine_of, open_pair, start_again
 from trioetcd.api import messages as m
@@ -45,7 +46,8 @@ class Copy(NamedTuple):
     """A snapshot or a disk. `put_back` makes it the data of the stopped cluster."""
 
     kind: str
-    revision: int
+    states: dict[int, Keys]
+    joints: set[int]
     compacted: int
     put_back: Callable[[], None]
 
@@ -70,8 +72,9 @@ class Run:
         self._client = pair.source_client
         self._states: dict[int, Keys] = {2: {}}  # by revision, in ascending order
         self._lost: set[int] = set()  # includes the first and last revision of each gap
+        self._joints: set[int] = set()  # the unreadable revisions between two gaps
         self._compacted = 0
-        self._copies: list[Copy] = []  # since the last disaster, because an older one would repeat its revisions
+        self._copies: list[Copy] = []  # disks only since the last disaster, because a force would repeat revisions
         self._caches = [Cache(offset) for offset in (0, 0, 1, 1)]
         self._replicator: trio.CancelScope | None = None
 
@@ -83,7 +86,13 @@ class Run:
         self._nursery.start_soon(self._backups.job(upload_seconds=1, hash_seconds=2).run)
         await self._toggle_replicator()
         steps = [self._write] * 4 + [self._copy, self._lose_writes] * 2
-        steps += [self._compact, self._toggle_replicator, self._repair_standby, self._restart]
+        steps += [
+            self._compact,
+            self._compact_like_a_script,
+            self._toggle_replicator,
+            self._repair_standby,
+            self._restart,
+        ]
         for _ in range(STEPS):
             await self._random.choice(steps)()
             await trio.sleep(self._random.choice([0, 0, 0.3, 1.5]))
@@ -106,11 +115,21 @@ class Run:
 
     async def _compact(self) -> None:
         revision = self._random.choice([*self._states, *sorted(self._lost)])
+        if revision not in self._states and self._revision - revision < GAP // 2:
+            return  # only a script's subtraction leads there
         with suppress(Compacted):
             await self._client.compact(revision, physical=self._random.random() < 0.5)
             assert revision in self._states, f"the history was compacted at the lost revision {revision}"
             self._compacted = revision
             self.reached["compaction"] += 1
+
+    async def _compact_like_a_script(self) -> None:
+        kept, real = self._random.choice([1, 3, 10]), sorted({1, *self._states, *self._joints})
+        target = next(one for one in real[-1 - kept :] if one not in self._joints)
+        if self._revision > kept and target > self._compacted:
+            await self._client.compact(self._revision - kept)
+            self._compacted = target
+            self.reached["compaction across a gap" if target < self._revision - kept else "compaction"] += 1
 
     async def _restart(self) -> None:
         await kill_all(self._pair.source)
@@ -124,8 +143,10 @@ class Run:
             kind, snapshot = "restore", await save_snapshot(member, self._pair.snapshot.parent)
 
             def put_back() -> None:
+                for one in self._random.sample(source.members, self._random.randrange(len(source.members))):
+                    one.wipe()
                 for one in source.members:
-                    restore_member(one, snapshot, bump=None)
+                    restore_over(one, snapshot)
         else:
             kind, disk = "force", copy_disk(member)
             if disk.filesystem.exists(note := member.config.layout.force_note):
@@ -136,7 +157,7 @@ class Run:
                 configure(member, force_new_cluster=True, initial_cluster=listing(member))
                 source.members = (member,)
 
-        self._copies.append(Copy(kind, self._revision, self._compacted, put_back))
+        self._copies.append(Copy(kind, dict(self._states), set(self._joints), self._compacted, put_back))
 
     async def _lose_writes(self) -> None:
         if not self._copies:
@@ -145,15 +166,28 @@ class Run:
         source, copy = self._pair.source, self._random.choice(self._copies)
         await kill_all(source)
         copy.put_back()
-        lost = {revision for revision in self._states if revision > copy.revision}
-        self._lost |= lost | {copy.revision + 1, copy.revision + GAP - 1}
-        self._states = {revision: keys for revision, keys in self._states.items() if revision not in lost}
-        self._states[copy.revision + GAP] = self._states[copy.revision]
-        self._compacted, self._copies = copy.compacted, []
+        highest, lost = self._revision, self._states.keys() - copy.states.keys()
+        self._lost = (self._lost | lost | self._joints) - copy.states.keys() - copy.joints
+        self._states, self._joints, self._compacted = dict(copy.states), set(copy.joints), copy.compacted
+        self._copies = [one for one in self._copies if one.kind == "restore"]
         self.reached[f"{copy.kind} {'with' if lost else 'without'} loss"] += 1
         await start_again(source)
         for member in source.members:
             configure(member, force_new_cluster=False)
+        revision = (await self._client.get("k/")).header.revision
+        assert revision > highest, f"the cluster went back from revision {highest} to {revision}"
+        self.reached["restore above an earlier gap"] += revision > self._revision + GAP
+        while self._revision < revision:
+            self._skip()
+        assert self._revision == revision
+
+    def _skip(self) -> None:
+        last, keys = self._revision, self._states[self._revision]
+        if last > 2 and last - 1 not in self._states.keys() | self._joints:
+            del self._states[last]
+            self._joints.add(last)
+        self._lost |= {last + 1, last + GAP - 1}
+        self._states[last + GAP] = keys
 
     async def _toggle_replicator(self) -> None:
         async def follow(scope: trio.CancelScope) -> None:
@@ -196,7 +230,9 @@ class Run:
 
     async def _check_reads(self) -> None:
         client = self._random.choice(self._pair.source.members).client
-        for revision in self._random.choices([*self._states, *sorted(self._lost)], k=4):
+        for revision in self._random.choices(
+            [*self._states, *sorted(self._lost | self._joints - {self._compacted})], k=4
+        ):
             found = None
             with suppress(Compacted):
                 found = await read(client, revision)

@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
-from typing import Any
 
 import click
 
-from trioetcd.cli.options import ServeCommand, given_flags
 from trioetcd.cli.snapshot_argument import SnapshotFile
 
 
-@click.command(cls=ServeCommand)
-@click.argument("file", type=SnapshotFile())
-def restore(file: Path, **parameters: Any) -> None:
-    """Make a stopped member restore the snapshot FILE when it next starts.
+@click.command()
+@click.argument("file", type=SnapshotFile(dir_okay=False))
+@click.option("--data-dir", metavar="PATH", help="The member's data directory.")
+@click.option("--name", help="The member's name, if it uses the default data directory.")
+@click.option("--config-file", metavar="PATH", help="The member's configuration file.")
+@click.option("--initial-cluster", metavar="NAME=URL,...", default="", help="Restore to these members instead.")
+@click.option("--skip-hash-check", is_flag=True, help="Accept a file whose SHA-256 is missing or wrong.")
+def restore(file: Path, *, initial_cluster: str, skip_hash_check: bool, **options: str | None) -> None:
+    """Make a stopped member restore the snapshot FILE at its next start.
 
     Run this for every member, and then start each with its usual command. The member restores FILE with its own
-    settings, and keeps its former data in DATA-DIR/before-restore.
+    settings, and keeps its former data in DATA-DIR/before-restore. The data directory is found as by `serve`, so
+    ETCD_DATA_DIR works too.
 
-    Only the data directory matters here. It is found as by `serve`: from a flag, a variable or --config-file.
+    The cluster keeps the members that it has now. If a directory is empty, they are those in FILE, or else those in
+    the member's flags.
     """
-    from trioetcd.cli.files.pending_restore import hand_over  # noqa: PLC0415 # keeps --help fast
+    from trioetcd.cli.files.restoring import prepare_restore  # noqa: PLC0415 # keeps --help fast
 
-    hand_over(file, given_flags(parameters))
+    flags = {name.replace("_", "-"): value for name, value in options.items() if value is not None}
+    prepare_restore(file, flags, os.environ, listing=initial_cluster, skip_hash_check=skip_hash_check)

@@ -14,13 +14,11 @@ import trio
 from trioetcd.api.errors import ApiError
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
-from trioetcd.storage.internal_ops import MemberAttributes, RevisionsSkipped
+from trioetcd.storage.internal_ops import MemberAttributes
 from trioetcd.storage.machine import StateMachine
-from trioetcd.storage.mvcc.gaps import SKIPPED_REVISIONS
 from trioetcd.storage.requests import RaftRequest
 
 RETRY_SECONDS: Final = 0.5
-GAPS_MAX: Final = 100
 
 ELECTION_TIMEOUTS: Final = 3
 """How many election timeouts a restarted member waits for a quorum. An election can take two."""
@@ -36,6 +34,7 @@ class Publisher:
         machine: StateMachine,
         wait_applied: Callable[[int], Awaitable[None]],
         finish_founding: Callable[[], Awaitable[None]],
+        reach_floor: Callable[[], Awaitable[None]],
         member_id: int,
         name: str,
         client_urls: Sequence[str],
@@ -46,6 +45,7 @@ class Publisher:
         self._machine = machine
         self._wait_applied = wait_applied
         self._finish_founding = finish_founding
+        self._reach_floor = reach_floor
         self._member_id = member_id
         self._attributes = MemberAttributes(member_id=member_id, name=name, client_urls=list(client_urls))
         self._timeout_seconds = ELECTION_TIMEOUTS * election_timeout_seconds
@@ -56,6 +56,7 @@ class Publisher:
         """Publish, retrying until it succeeds, then wait for the cluster version and the record of the directory."""
         task_status.started()
         await self._finish_founding()  # first, because a member that was published once may serve without a quorum
+        await self._reach_floor()  # likewise
         await self._publish()
         machine = self._machine
         while machine.members.cluster_version is None or self._member_id not in machine.lineage.record.directories:
@@ -66,7 +67,6 @@ class Publisher:
         while True:
             try:
                 await self._proposals.submit(RaftRequest(self._attributes), bounded=False)
-                await self._pass_floor()
             except ApiError as error:
                 self._log.warning("failed to publish local member to cluster", error=error.message)
                 await trio.sleep(RETRY_SECONDS)
@@ -75,14 +75,6 @@ class Publisher:
         self._log.info(
             "published local member to cluster", member_id=f"{self._member_id:x}", name=self._attributes.name
         )
-
-    async def _pass_floor(self) -> None:
-        """After a second restore, skip the revisions of the first too. One gap too many is harmless, but take turns."""
-        machine, floor = self._machine, self._machine.lineage.record.floor
-        if machine.store.revision < floor:
-            await trio.sleep(RETRY_SECONDS * sum(one.id < self._member_id for one in machine.members.members()))
-        while 0 < floor - machine.store.revision < GAPS_MAX * SKIPPED_REVISIONS:
-            await self._proposals.submit(RaftRequest(RevisionsSkipped()), bounded=False)
 
     async def wait_servable(self) -> None:
         """Wait until the member is published. After a restart, time out so that local reads can be served."""

@@ -79,6 +79,10 @@ _RESTORED_ALONE: Final = (
     "this member was restored as a cluster of its own, but {other.label} has a quorum and lists this member's peer "
     "URL" + _TO_RESTORE
 )
+_RESTORED_APART: Final = (
+    "this member and {other.label} were each restored as a cluster of one, although their flags list each other, and "
+    "that member serves" + _TO_RESTORE
+)
 _SERVES: Final = "{other.label} has a quorum and another history: {difference}"
 _BEHIND: Final = "{other.label} has writes that this member lacks, and this one has none of its own: {difference}"
 _CONFLICT: Final = "history conflict: this member and {other.label} each have writes that the other lacks"
@@ -116,6 +120,21 @@ RULES: Final = (
         when=Fact.RESTORED_ALONE | Fact.RELATED | Fact.PEER_QUORUM | Fact.QUORUM,
         unless=Fact.RIVALS | Fact.OWN_WRITE,
         reason=_RESTORED_ALONE,
+    ),
+    Rule(
+        "start-of-second-lone-restore",
+        "This member was restored as a cluster of one, and starts beside a serving peer that was too.",
+        Verdict.MARK,
+        when=Fact.RESTORED_APART | Fact.PEER_QUORUM | Fact.STARTING | Fact.UNELECTED,
+        reason=_RESTORED_APART,
+    ),
+    Rule(
+        "second-lone-restore",
+        "Both were restored as clusters of one and serve, and this member ranks lower and has no write of its own.",
+        Verdict.MARK,
+        when=Fact.RESTORED_APART | Fact.PEER_QUORUM | Fact.QUORUM | Fact.OUTRANKED,
+        unless=Fact.OWN_WRITE,
+        reason=_RESTORED_APART,
     ),
     Rule("neighbors", "The peer is in a separate cluster that is no rival.", Verdict.CONTINUE, unless=Fact.RIVALS),
     Rule(

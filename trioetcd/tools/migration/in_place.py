@@ -11,6 +11,8 @@ The conversion therefore aborts if it detects such an etcd. It also holds that l
 undetected.
 
 A separate `--wal-dir` may be a mount point, so it has its own work directory and its files are moved one by one.
+
+`pending_restore.py` uses the same steps, with other names for the first and the last directory.
 """
 
 from __future__ import annotations
@@ -30,7 +32,6 @@ from trioetcd.log import Logger
 from trioetcd.node.startup.ownership import (
     BEFORE_RESTORE,
     CONVERTED,
-    CONVERTING,
     ORIGINAL,
     OWNER_FILE,
     PENDING,
@@ -47,6 +48,7 @@ from trioetcd.storage.etcd_files.source import Source, open_source
 from trioetcd.tools.migration.importing import import_source, wal_files
 from trioetcd.util import file_checks
 
+_CONVERTING: Final = "trioetcd-converting"
 _NEW: Final = "new"
 _IMPORT_FLAGS: Final = "a new --data-dir and the member's --name, --initial-advertise-peer-urls and --initial-cluster"
 
@@ -61,7 +63,9 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
         if not needs_conversion(filesystem, data_dir):  # another process got the lock first
             return
         check_not_partial_copy(filesystem, data_dir)
-        wal_dir = _separate_wal_dir(config)
+        sources = [str(data_dir), *([f"--source-wal-dir={config.wal_dir}"] if config.wal_dir else [])]
+        remedy = f"use `trioetcd utl import {shlex.join(sources)}` with {_IMPORT_FLAGS}"
+        wal_dir = separate_wal_dir(config.layout, remedy=remedy)
         if not file_checks.exists(data_dir / CONVERTED):
             started_ns = _last_etcd_start_ns(data_dir)
             source = locked.enter_context(open_source(data_dir, wal_directory=wal_dir))
@@ -70,19 +74,19 @@ def convert(config: MemberConfig, filesystem: FileSystem, log: Logger, *, progre
             _build(source, config, wal_dir, log, progress)
             if _last_etcd_start_ns(data_dir) != started_ns:
                 raise StartRefused("etcd was started during the conversion: stop it, and keep it from restarting")
-        original = commit(data_dir, wal_dir, filesystem)
+            commit(data_dir / _CONVERTING, filesystem)
+        original = swap(data_dir, wal_dir, filesystem)
     log.warning("converted etcd's data directory; the original files are kept", original=str(original))
 
 
-def _separate_wal_dir(config: MemberConfig) -> Path | None:
-    given, layout = Layout(config.data_dir), Layout(file_checks.real_path(config.data_dir))
+def separate_wal_dir(paths: Layout, *, remedy: str) -> Path | None:
+    """Return the WAL directory if it is outside `member`. Raises `StartRefused` if the files cannot be swapped."""
+    given, layout = Layout(paths.data_dir), Layout(file_checks.real_path(paths.data_dir))
     member = layout.member
-    sources = [str(config.data_dir), *([f"--source-wal-dir={config.wal_dir}"] if config.wal_dir else [])]
-    remedy = f"use `trioetcd utl import {shlex.join(sources)}` with {_IMPORT_FLAGS}"
     for path in (given.member, given.wal, given.snapshots):
         if file_checks.is_symlink(path) or file_checks.is_mount(path):
             raise StartRefused(f"{path} is a symlink or mount point; {remedy}")
-    wal_dir = file_checks.real_path(config.wal_directory)
+    wal_dir = file_checks.real_path(paths.wal)
     if wal_dir == layout.wal:
         return None
     if wal_dir.is_relative_to(member):
@@ -99,12 +103,12 @@ def _build(source: Source, config: MemberConfig, wal_dir: Path | None, log: Logg
     data_dir = config.data_dir
     identity = _identity(source, config)
     log.info("converting etcd's data directory", data_dir=str(data_dir), size_bytes=source.database.size_bytes)
-    import_source(source, staged(config, wal_dir), log, progress=progress, identity=identity)
+    import_source(source, staged(config, data_dir / _CONVERTING, wal_dir), log, progress=progress, identity=identity)
 
 
-def staged(config: MemberConfig, wal_dir: Path | None) -> MemberConfig:
-    """Return the configuration of the new member in its work directory, which is emptied."""
-    new = replace(config, data_dir=config.data_dir / CONVERTING / _NEW, wal_dir=wal_dir and wal_dir / CONVERTING / _NEW)
+def staged(config: MemberConfig, work: Path, wal_dir: Path | None) -> MemberConfig:
+    """Return the configuration of the new member in `work`, and remove what an earlier attempt left there."""
+    new = replace(config, data_dir=work / _NEW, wal_dir=wal_dir and wal_dir / _CONVERTING / _NEW)
     for leftover in (new.data_dir, new.wal_directory):
         if file_checks.exists(leftover):
             shutil.rmtree(leftover)
@@ -132,13 +136,16 @@ def _identity(source: Source, config: MemberConfig) -> Identity:
     return Identity(own_id, source.log.cluster_id, members)
 
 
-def commit(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
+def commit(work: Path, filesystem: FileSystem) -> None:
+    """Decide for the member that was built in `work`. From here on, any start completes the `swap`."""
+    lock_out_etcd(filesystem, work.parent)
+    _move(filesystem, work, work.with_name(CONVERTED))
+
+
+def swap(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path:
     """Swap the old and new files, and return the directory of the old ones. Every step is idempotent."""
     work = data_dir / CONVERTED
-    wal_work = wal_dir and wal_dir / CONVERTING
-    if not file_checks.exists(work):
-        lock_out_etcd(filesystem, data_dir)
-        _move(filesystem, data_dir / CONVERTING, work)
+    wal_work = wal_dir and wal_dir / _CONVERTING
     kept = BEFORE_RESTORE if file_checks.exists(work / PENDING.name) else ORIGINAL
     if not file_checks.exists(Layout(work).member):
         # Old and new WAL files have the same names. Moving `member` records that all old ones are out of the way.
@@ -151,14 +158,21 @@ def commit(data_dir: Path, wal_dir: Path | None, filesystem: FileSystem) -> Path
     for name in (MEMBER, OWNER_FILE):
         if file_checks.exists(work / _NEW / name):
             _move(filesystem, work / _NEW / name, data_dir / name)
-    return _keep(filesystem, work, kept)
+    original = _keep(filesystem, work, kept)
+    (original / PENDING.name).unlink(missing_ok=True)  # not earlier, because it tells a restore from a conversion
+    return original
+
+
+def unused_name(path: Path) -> Path:
+    """Return `path`, with a number appended if it exists."""
+    candidates = (path.with_name(f"{path.name}.{number}") if number else path for number in count())
+    return next(one for one in candidates if not file_checks.exists(one))
 
 
 def _keep(filesystem: FileSystem, work: Path, name: str) -> Path:
     if file_checks.exists(work / _NEW):
         shutil.rmtree(work / _NEW)
-    candidates = (work.with_name(f"{name}.{number}" if number else name) for number in count())
-    original = next(path for path in candidates if not file_checks.exists(path))
+    original = unused_name(work.with_name(name))
     _move(filesystem, work, original)
     return original
 
