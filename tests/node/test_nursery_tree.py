@@ -21,7 +21,7 @@ from trioetcd.util import json_text
 
 LEVELS = (
     ("clients", ("ClientListener.run",)),
-    ("background", ("WatchCatchUp.run", "Compactor.run", "AutoCompactor.run", "Purge.run", "VersionMonitor.run")),
+    ("background", ("WatchCatchUp.run", "Compactor.run", "FullCompactor.run", "Purge.run", "VersionMonitor.run")),
     ("peers", ("PeerServer.run", "Transport.run")),
     ("consensus", ("RaftDriver.run", "Applier.run", "_Tree._tick")),
 )

@@ -8,6 +8,7 @@ created, in a private namespace. As a control, one member runs with --unsafe-no-
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import shutil
 import subprocess
@@ -26,7 +27,11 @@ from tests.harness.namespaces import require_namespaces
 from tests.harness.servers import Server, ServerError, cluster_of
 from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
 from tests.memory.deletion import interrupt_each_part
+from tests.process.client import put
 from tests.process.loop_disk import MKFS_OPTIONS, LoopDisk, loop_disk
+from tests.process.restore_steps import Phase, outcome_of, restore_until_killed
+from tests.process.snapshots import save
+from trioetcd.config import MemberConfig
 
 FLAGS = ("--snapshot-count=20", "--snapshot-catchup-entries=2", "--log-level=info")
 SECONDS_MAX = 60
@@ -151,7 +156,30 @@ def large_deletion(rig: Rig) -> None:
     interrupt_each_part([*rig.others, rig.victim], rig.cut)
 
 
-MEMBER_COUNTS = {first_start: 1, writes: 1, snapshot_swap: 3, moved_member: 1, large_deletion: 3}
+def pending_restore(rig: Rig) -> None:
+    """Cuts before each step. The WAL directory is separate, because that adds steps."""
+    root, snapshot, original = rig.data.parent, rig.victim.directory / "backup.snap", rig.victim.directory / "original"
+    config = MemberConfig(name=rig.victim.name, data_dir=rig.data, wal_dir=root / "wal")
+    rig.victim.command = [*rig.victim.command, f"--wal-dir={config.wal_dir}"]
+    start(rig.victim)
+    put(rig.victim, "a", "saved")
+    save(rig.victim, snapshot)
+    put(rig.victim, "a", "later")
+    rig.victim.stop()
+    subprocess.run(["cp", "-a", root, original], check=True)
+    for steps in itertools.count():
+        shutil.rmtree(root)
+        subprocess.run(["cp", "-a", original, root], check=True)
+        subprocess.run(["sync", "--file-system", root], check=True)
+        phase = restore_until_killed(snapshot, config, steps)
+        rig.cut()
+        if outcome_of(config, cancels=False) != "restored" and phase is not Phase.COMMAND:
+            raise NotDurable(f"the cut after {steps} steps lost the pending restore")
+        if phase is Phase.DONE:
+            return
+
+
+MEMBER_COUNTS = {first_start: 1, writes: 1, snapshot_swap: 3, moved_member: 1, large_deletion: 3, pending_restore: 1}
 
 
 def survives(scenario: Callable[[Rig], None], kind: str, *, count: int, is_unsafe: bool) -> bool:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from enum import Enum
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -21,6 +24,14 @@ from trioetcd.storage.mvcc.gaps import SKIPPED_REVISIONS
 from trioetcd.tools.migration.pending_restore import leave_snapshot
 
 _STEPS = {os: ("replace", "rename", "unlink", "rmdir", "mkdir"), syscalls: ("sync_all", "sync_data")}
+
+
+class Phase(Enum):
+    """The values are exit codes."""
+
+    COMMAND = 10
+    START = 11
+    DONE = 0
 
 
 @contextmanager
@@ -43,6 +54,24 @@ def restore(snapshot: Path, config: MemberConfig, on_pending: Callable[[], None]
     leave_snapshot(snapshot, config.data_dir, OsFileSystem(), listing="", check_hash=True)
     on_pending()
     complete_restore(config, OsFileSystem(), null_logger())
+
+
+def restore_until_killed(snapshot: Path, config: MemberConfig, steps: int) -> Phase:
+    """Restore in a child process that exits without any cleanup after that many steps, and return how far it got."""
+
+    def run() -> None:
+        def count_down() -> None:
+            if next(numbers) == steps:
+                os._exit(phases[-1].value)
+
+        numbers, phases = count(), [Phase.COMMAND]
+        with before_each_step(count_down):
+            restore(snapshot, config, lambda: phases.append(Phase.START))
+
+    child = multiprocessing.get_context("fork").Process(target=run)
+    child.start()
+    child.join()
+    return Phase(child.exitcode)
 
 
 def contents(data_dir: Path, wal_dir: Path | None) -> tuple[int, bytes]:

@@ -63,3 +63,25 @@ def test_pause_waits_for_the_old_pods_by_uid(tmp_path: Path) -> None:
     command = [REPOSITORY / "contrib/kubernetes/members.sh", "pause"]
     subprocess.run(command, env={"PATH": f"{tmp_path}:{os.defpath}"}, cwd=tmp_path, check=True)
     assert (tmp_path / "polls").read_text().split() == [*["uids"] * 4, *["paused"] * 2]
+
+
+FAILING_RESTORE = """#!/bin/sh
+case $* in
+  *'{.spec.replicas}') echo 3 ;;
+  *MEMBERS*.value}) echo members ;;
+  'get pods'*) seq -f 'trioetcd-%g noon' 0 2 ;;
+  'exec trioetcd-1'*'trioetcd restore'*) exit 1 ;;
+  exec*'trioetcd restore'*) touch "pending-$2" ;;
+  exec*'rm -rf /var/lib/trioetcd/data/restore-in-progress') rm -f "pending-$2"; echo "$2" >> cancelled ;;
+  *) echo "unexpected: $*" >> cancelled ;;
+esac
+"""
+
+
+def test_a_restore_that_fails_in_one_pod_is_cancelled_in_all(tmp_path: Path) -> None:
+    (tmp_path / "kubectl").write_text(FAILING_RESTORE)
+    (tmp_path / "kubectl").chmod(0o755)
+    command = [REPOSITORY / "contrib/kubernetes/members.sh", "restore", __file__]
+    assert subprocess.run(command, env={"PATH": f"{tmp_path}:{os.defpath}"}, cwd=tmp_path, check=False).returncode == 1
+    assert (tmp_path / "cancelled").read_text().split() == ["trioetcd-0", "trioetcd-1", "trioetcd-2"]
+    assert not [*tmp_path.glob("pending-*")]

@@ -131,10 +131,14 @@ def test_a_doubtful_directory_is_refused_or_named(snapshot: Path, tmp_path: Path
     assert "has no data yet" in run("restore", snapshot).stdout
 
 
-def test_a_linked_wal_is_refused_because_the_restore_would_move_it(member: Server, snapshot: Path) -> None:
+def test_a_linked_wal_needs_the_flag_or_the_restore_would_move_it(member: Server, snapshot: Path) -> None:
     wal = member.data_dir / "member/wal"
     wal.symlink_to(wal.rename(member.directory / "fast"))
-    assert "is a symlink or mount point" in run("restore", snapshot, "--data-dir", member.data_dir).stderr
+    leave(snapshot, member)
+    assert "is a symlink or mount point" in refusal(member)
+    member.command = [*member.command, f"--wal-dir={member.directory / 'fast'}"]
+    with running(member):
+        assert state(member) == (2 + GAP, "saved")
 
 
 def test_a_start_that_cannot_restore_keeps_the_data_and_says_how_to_cancel(member: Server, snapshot: Path) -> None:

@@ -83,7 +83,7 @@ def separate_wal_dir(paths: Layout, *, remedy: str) -> Path | None:
     """Return the WAL directory if it is outside `member`. Raises `StartRefused` if the files cannot be swapped."""
     given, layout = Layout(paths.data_dir), Layout(file_checks.real_path(paths.data_dir))
     member = layout.member
-    for path in (given.member, given.wal, given.snapshots):
+    for path in (given.member, *(() if paths.wal_flag else (given.wal,)), given.snapshots):
         if file_checks.is_symlink(path) or file_checks.is_mount(path):
             raise StartRefused(f"{path} is a symlink or mount point; {remedy}")
     wal_dir = file_checks.real_path(paths.wal)

@@ -70,7 +70,6 @@ def leave_snapshot(file: Path, data_dir: Path, filesystem: FileSystem, *, listin
     """
     if (owner := owner_of(filesystem, data_dir)) not in (None, OWN_NAME, "etcd"):
         raise StartRefused(f"{data_dir} is the data directory of {owner}: pass the member's --data-dir")
-    separate_wal_dir(Layout(data_dir), remedy=_OTHER_WAY)
     revision = _verify(file, check_hash=check_hash)
     filesystem.make_directory(data_dir)
     with filesystem.lock(data_dir), ExitStack() as stack:
