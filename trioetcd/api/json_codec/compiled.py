@@ -13,6 +13,7 @@ import pybase64
 
 from trioetcd.api.compiled import Compiled, unset
 from trioetcd.api.json_codec.errors import too_deep
+from trioetcd.api.json_codec.misleading import RULES
 from trioetcd.api.schema import INTEGER_RANGES, NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
 from trioetcd.util import json_text
 
@@ -41,8 +42,10 @@ def decode_single(cls: type[T], data: bytes, depth: int = 0) -> T | None:
     return message
 
 
-def _canonical(members: dict[str, Any], names: frozenset[str], aliases: dict[str, str]) -> dict[str, Any]:
+def _canonical(cls: type, members: dict[str, Any], names: frozenset[str], aliases: dict[str, str]) -> dict[str, Any]:
     """Rename keys to their protobuf field names, dropping nulls and unknown keys. camelCase takes precedence."""
+    if (rule := RULES.get(cls)) is not None and any(map(rule.concerns, members.keys() - names - aliases.keys())):
+        raise _FallbackError
     named = {name: value for name, value in members.items() if name in names}
     named.update((aliases[name], value) for name, value in members.items() if name in aliases)
     return {name: value for name, value in named.items() if value is not None}
@@ -86,7 +89,7 @@ def _source(cls: type) -> Iterator[str]:
         yield from (f"            message.{later.name} = {unset(later)}" for later in specs[place + 1 :])
         yield "            return message"
     yield "    if left:"
-    yield f"        return run(canonical(members, names, aliases){', depth' if recursive else ''})"
+    yield f"        return run(canonical(cls, members, names, aliases){', depth' if recursive else ''})"
     yield from _oneofs(specs)
     yield "    return message"
 

@@ -16,8 +16,9 @@ from pybase64 import b64decode
 
 from trioetcd.api.json_codec.compiled import decode_single
 from trioetcd.api.json_codec.errors import too_deep, wrong_value
+from trioetcd.api.json_codec.misleading import RULES, VALUE_BYTES_MAX
 from trioetcd.api.json_codec.scalars import decode_scalar, unquote
-from trioetcd.api.json_codec.scanner import LONG_BYTES, PLAIN_TEXT, SPACE, Scanner
+from trioetcd.api.json_codec.scanner import LONG_BYTES, PLAIN_TEXT, SPACE, JsonError, Scanner
 from trioetcd.api.proto_codec.encoder import encoded_size
 from trioetcd.api.proto_codec.wire import is_packed
 from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
@@ -91,26 +92,33 @@ class _Decoder:
             return message, encoded_size(message)
         if depth > NESTING_MAX:
             raise too_deep()
-        names = {name.encode() for spec in fields_of(cls) for name in (spec.name, spec.camel_name)}
-        members: dict[bytes, tuple[int, int]] = {}
-        name = None
+        names = {name for spec in fields_of(cls) for name in (spec.name, spec.camel_name)}
+        members: dict[str, tuple[int, int]] = {}
+        rule = RULES.get(cls)
+        name = misleading = None
         for part in self._parts(start):
             if part is None:
                 yield
             elif name is None:
-                name = unquote(text[slice(*part)]).encode()
+                name = unquote(text[slice(*part)])
             else:
                 if name in names:
                     members[name] = part
+                elif rule is not None and misleading is None and rule.concerns(name):
+                    value = text[part[0] : min(part[1], part[0] + VALUE_BYTES_MAX)]
+                    misleading = name if rule.is_meant(name, value) else None
                 name = None
-        return (yield from self._build(cls, members, depth))
+        message, size = yield from self._build(cls, members, depth)
+        if rule is not None and misleading is not None and rule.is_missing(message):
+            raise JsonError(rule.error(misleading))
+        return message, size
 
-    def _build(self, cls: type[T], members: dict[bytes, tuple[int, int]], depth: int) -> Slices[tuple[T, int]]:
+    def _build(self, cls: type[T], members: dict[str, tuple[int, int]], depth: int) -> Slices[tuple[T, int]]:
         values: dict[str, Any] = {}
         sizes: dict[str, int] = {}  # saves measuring lists and nested messages twice
         chosen: dict[str, str] = {}
         for spec in fields_of(cls):
-            start, end = members.get(spec.camel_name.encode()) or members.get(spec.name.encode()) or (0, 0)
+            start, end = members.get(spec.camel_name) or members.get(spec.name) or (0, 0)
             if start == end or self._text[start] == 0x6E:  # null
                 continue
             if spec.repeated:
