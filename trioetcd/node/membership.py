@@ -64,6 +64,16 @@ class MembershipView:
         """True if this is one of the other members."""
         return any(peer.id == member_id for peer in self.peers())
 
+    def is_refused(self, leader_id: int) -> bool:
+        """True if the leader, or a quorum of voters, refuses this member's certificate.
+
+        Raft then still works over the connections that the others open, but this member's calls fail, such as lease
+        renewals. One misconfigured follower does not count against the members that it refuses.
+        """
+        refusing = {peer.id for peer in self._transport.status().peers if peer.refuses_certificate}
+        voters = self._machine.applied.conf_state.voters
+        return leader_id in refusing or len(refusing.intersection(voters)) > len(voters) // 2
+
     def _note_own(self) -> None:
         """Cache this member's role, which every request checks."""
         own = self._machine.members.get(self._member_id)

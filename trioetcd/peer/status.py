@@ -15,12 +15,17 @@ import trio
 from trioetcd.log import Logger, Throttle
 from trioetcd.metrics import ROUND_TRIP_BOUNDS_SECONDS
 from trioetcd.metrics.durations import Histogram
+from trioetcd.net.tls.reasons import is_rejection
 from trioetcd.peer.checks import CLUSTER_MISMATCH
 
 REPEAT_SECONDS: Final = 60.0
 """How often a persistent failure is logged again."""
 
 _NEW_REASON_SECONDS: Final = 1.0
+_REFUSED_REMEDY: Final = (
+    "replace this member's --peer-client-cert-file (or else its --peer-cert-file) with a certificate that the peer "
+    "accepts, or change that peer's --peer-* flags"
+)
 
 
 class RoundTrips(NamedTuple):
@@ -112,6 +117,11 @@ class Activity:
     def is_active(self) -> bool:
         return self.active_since is not None
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether no stream is open because the peer refuses this member's certificate."""
+        return self.failure is not None and is_rejection(self.failure)
+
     def up(self, channel: str) -> None:
         """Record that a stream was opened."""
         self._live.add(channel)
@@ -139,4 +149,7 @@ class Activity:
             peer_id = f"{self._peer_id:x}"
             # Deployment scripts wait for this exact field, which etcd logs.
             error = {"error": CLUSTER_MISMATCH} if CLUSTER_MISMATCH in reason else {}
-            self._log.warning(f"the connection with peer {peer_id} {state}", peer_id=peer_id, reason=reason, **error)
+            remedy = {"remedy": _REFUSED_REMEDY} if self.is_refused else {}
+            self._log.warning(
+                f"the connection with peer {peer_id} {state}", peer_id=peer_id, reason=reason, **error, **remedy
+            )

@@ -32,7 +32,7 @@ from trioetcd.util.error_groups import first_error
 _HANDSHAKE_EXTRA_SECONDS: Final = 2.0
 """The whole handshake may take this much longer than one read or write, whose own timeout gives a clearer error."""
 _RECEIVE_BYTES: Final = 64 * 1024
-_REASON_BYTES_MAX: Final = 200
+_REASON_BYTES_MAX: Final = 1000
 
 _LOST = (trio.BrokenResourceError, trio.ClosedResourceError)
 _HEAD_END: Final = b"\r\n\r\n"

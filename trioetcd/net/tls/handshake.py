@@ -38,15 +38,25 @@ class SecureStream(LeanSocketStream):
         self.protocol: Final = sock.session.protocol
         self.user: Final = user
         self.certificate: Final = sock.session.certificate
-        self._secure_socket = sock
+        self.secure_socket: Final = sock
         if reader is not None and sock.has_received:
             reader.mark_readable(self._fd)  # data arrived with the last handshake message
 
     async def _wait_input(self) -> None:
-        if self._secure_socket.has_received:
+        if self.secure_socket.has_received:
             await trio.lowlevel.checkpoint()
         else:
             await super()._wait_input()
+
+
+async def send_last(secure: SecureSocket, message: bytes) -> None:
+    """Send a short message on a new connection, and give the client time to read it and to close the connection."""
+    with trio.move_on_after(_LINGER_SECONDS), suppress(OSError):
+        secure.send(message)
+        while True:
+            await trio.lowlevel.wait_readable(secure)
+            if not socket.socket.recv(secure, _RECEIVE_BYTES):  # closing with unread data would reset the connection
+                return
 
 
 class Handshake:

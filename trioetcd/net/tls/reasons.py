@@ -7,6 +7,8 @@ from typing import Final
 _NO_TLS: Final = "the remote side does not use TLS on this port: use http:// for it"
 _NO_VERSION: Final = "the client and server have no TLS version in common"
 _REJECTED: Final = "the remote side rejected our certificate"
+NOT_ADMITTED: Final = "the certificate is not admitted at the peer port"
+"""Begins a peer listener's response if its own rules refuse a certificate that passed the handshake."""
 # Keyed by the end of the reason, because the prefix of alerts ("sslv3", "ssl/tls") varies between OpenSSL versions.
 _EXPLANATIONS: Final = {
     "wrong version number": _NO_TLS,
@@ -32,6 +34,11 @@ _EXPLANATIONS: Final = {
 
 class TlsFailure(ConnectionError):
     """A TLS error during or after the handshake. Retrying with the same configuration will not help."""
+
+
+def is_rejection(failure: str) -> bool:
+    """Return whether the text of a failure shows that the remote side refused our certificate."""
+    return _REJECTED in failure or NOT_ADMITTED in failure
 
 
 def explain(reason: str) -> str:

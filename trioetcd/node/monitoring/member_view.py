@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 
 from trioetcd.api import messages as m
+from trioetcd.api.errors import REFUSED_BY_PEERS, ApiError
 from trioetcd.api.services import Rpc
 from trioetcd.config.passwords import hide_in_arguments
 from trioetcd.config.version import SERVER_VERSION, VersionInfo
@@ -55,7 +56,12 @@ class MemberView:
         return self.parts.membership.is_learner
 
     async def probe_read(self, *, serializable: bool) -> None:
-        """Read one key without checking permissions. Raises `ApiError` on failure."""
+        """Read one key without checking permissions. Raises `ApiError` on failure.
+
+        A linearizable probe stands for every call that needs the leader, so it also fails if only the others would.
+        """
+        if not serializable and self.parts.membership.is_refused(self.parts.leadership.lead):
+            raise ApiError(*REFUSED_BY_PEERS)
         await self.services.kv.probe(serializable=serializable)
 
     def count_check(self, page: str, name: str, *, ok: bool) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from http import HTTPStatus
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from trioetcd.log import Logger
 from trioetcd.net.sockets import step_timeout
@@ -14,6 +14,8 @@ from trioetcd.peer.calls.requests import get
 from trioetcd.peer.errors import NETWORK_ERRORS, describe
 from trioetcd.peer.headers import BadHeader, read_id
 from trioetcd.storage.members import Member
+
+_REASON_BYTES_MAX: Final = 1000
 
 
 class RemoteCluster(NamedTuple):
@@ -46,6 +48,8 @@ async def fetch_cluster(
 async def fetch_members(dialer: Dialer, url: str) -> RemoteCluster | None:
     """Query one peer. Return None if it lists no members."""
     response = await get(dialer, url, "/members")
+    if response.status == HTTPStatus.FORBIDDEN:
+        raise BadMembers(f"refused: {response.body[:_REASON_BYTES_MAX].decode(errors='replace').strip()}")
     if response.status != HTTPStatus.OK:
         return None
     cluster_id = read_id(response.headers.get(b"x-etcd-cluster-id", b"0"), "X-Etcd-Cluster-ID")
