@@ -31,7 +31,13 @@ def auth() -> None:
 @auth.command(needs="auth enable command does not accept any arguments")
 @connected
 async def enable(call: Invocation) -> None:
-    """Enable authentication. The root user must exist, and is granted the root role if necessary."""
+    """Enable authentication. The root user must exist, and is granted the root role if necessary.
+
+    Warns about each port and API that stays open without a login.
+    """
+    from trioetcd.cli.ctl.unprotected import find_unprotected  # noqa: PLC0415 # keeps the other commands fast
+
+    members = (await call.client.member_list()).members  # afterwards, this needs a login
     try:
         await call.client.call(m.AuthEnableRequest())
     except EtcdError as error:
@@ -42,6 +48,9 @@ async def enable(call: Invocation) -> None:
         await call.client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
         await call.client.call(m.AuthEnableRequest())
     click.echo("Authentication Enabled")
+    call.lift_timeout()
+    for warning in await find_unprotected(call.settings, members):
+        click.echo(escape_text(f"Warning: {warning}"), err=True)
 
 
 @auth.command(needs="auth disable command does not accept any arguments")

@@ -14,6 +14,7 @@ from trioetcd.config.root_password import RootPassword
 from trioetcd.log import Logger
 from trioetcd.node.auth.passwords import Passwords
 from trioetcd.node.environment import Environment
+from trioetcd.node.v2.auth import OPEN_WARNING
 from trioetcd.raft import ProposalDropped, RawNode
 from trioetcd.raft.types import StateType
 from trioetcd.storage.auth.records import ROOT_USER
@@ -98,10 +99,7 @@ class Founding:
         is_enabled = self._machine.auth.enabled
         if self._password is not None:
             if self._is_v2_open():
-                self._log.warning(
-                    "the v2 API has its own users, and is open to every client: enable its authentication, or remove "
-                    "--enable-v2"
-                )
+                self._log.warning(OPEN_WARNING)
             if is_enabled:
                 await self._compare(self._password)
         if self._why_off and not is_enabled:

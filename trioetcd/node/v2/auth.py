@@ -27,6 +27,10 @@ _ENABLED: Final = AUTH_PATH + b"/enabled"
 _USERS: Final = AUTH_PATH + b"/users"
 _ROLES: Final = AUTH_PATH + b"/roles"
 
+OPEN_WARNING: Final = (
+    "the v2 API has its own users, and is open to every client: enable its authentication and then send "
+    "DELETE /v2/auth/roles/guest as its user root, or remove --enable-v2"
+)
 _ROOT_ROLE: Final = Role(name=ROOT, access=EVERYTHING)
 
 
@@ -81,6 +85,12 @@ class V2Auth:
     def is_enabled(self) -> bool:
         file = self._read(_ENABLED)
         return file is not None and file.value == b"true"
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a client without a login can use any key."""
+        guest = self._role(GUEST)
+        return not self.is_enabled or (guest is not None and not guest.access.is_empty)
 
     async def may_access(self, caller: Caller, key: bytes, *, writes: bool, recursive: bool) -> bool:
         """Return whether the caller may access `key`. Anonymous callers have the guest role."""

@@ -1,0 +1,47 @@
+"""Finds the ports and APIs that stay open when authentication is enabled. Only each member knows its own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
+from trioetcd.cli.ctl.settings import Settings
+
+_PATH: Final = "/debug/unprotected"
+_SECONDS_MAX: Final = 5.0
+_UNKNOWN: Final = (
+    "could not be checked; make sure that its peer port needs a certificate, and that its v2 API is closed"
+)
+
+
+class _Report(msgspec.Struct):
+    id: str
+    warnings: list[str]
+
+
+async def find_unprotected(settings: Settings, members: Sequence[m.Member]) -> list[str]:
+    """Return a warning for each opening, and for each member that has started but gives no report."""
+    seconds = min(settings.dial_seconds, _SECONDS_MAX)
+    reports: dict[str, list[str]] = {}
+
+    async def fetch(endpoint: str) -> None:
+        with suppress(*UNREADABLE, ValueError, msgspec.DecodeError):  # another endpoint may lead to that member
+            page = await fetch_page(settings.tls, endpoint, _PATH, seconds=seconds, uses_proxy=settings.uses_proxy)
+            report = msgspec.json.decode(page.body, type=_Report)
+            reports[report.id] = report.warnings
+
+    async def fetch_all(endpoints: Iterable[str]) -> None:
+        async with trio.open_nursery() as nursery:
+            for endpoint in endpoints:
+                nursery.start_soon(fetch, endpoint)
+
+    await fetch_all(settings.endpoints)  # first, because the advertised URLs may be unreachable from this host
+    await fetch_all({url for one in members if f"{one.ID:x}" not in reports for url in one.clientURLs})
+    started = sorted((one for one in members if one.name), key=lambda one: one.name)
+    return [f"member {one.name}: {text}" for one in started for text in reports.get(f"{one.ID:x}", [_UNKNOWN])]
