@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import itertools
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from unittest.mock import create_autospec
 
 import pytest
 import trio
 
 from tests.client.flavors import FLAVORS, for_each_client
-from trioetcd.client import LeaseLost, LockTimeout, Unavailable
+from trioetcd.client import LeaseLost, LockTimeout, Unavailable, aio
 from trioetcd.client.bridge.blocking_runner import Runner
 from trioetcd.client.operations import lease
 from trioetcd.testing.server import MemoryServer
@@ -237,6 +239,62 @@ def test_a_task_remains_the_caller_if_another_task_runs_its_call(etcd, through):
             assert lock.state == "free"
 
     asyncio.run(main())
+
+
+async def elsewhere(flavor, call):
+    """Return the outcome of a call in a task or thread that has then exited."""
+
+    async def run():
+        found.append(await outcome(call()))
+
+    found = []
+    if flavor is FLAVORS["blocking"]:
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(flavor.run, run).result()
+    else:
+        async with flavor.group() as start:
+            await start(run)
+    return found[0]
+
+
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize("is_first_own", [False, True])
+@for_each_client
+async def test_a_release_that_could_belong_to_a_lost_acquisition_frees_nothing(flavor, etcd, is_first_own):
+    """The caller may be late after its loss, or may have acquired the lock again through a helper."""
+    async with flavor.connect(etcd.endpoints) as client:
+        lock = client.lock(next(NAMES), ttl=TTL)
+        assert await (lock.acquire() if is_first_own else elsewhere(flavor, lock.acquire))
+        await client.delete(lock.key)
+        assert await elsewhere(flavor, lock.acquire)
+        assert lock.state == "held"
+        with pytest.raises(RuntimeError, match=r"the lock is still held.*call `release` once for each `acquire`"):
+            await lock.release()
+        assert await guard(lock, client)
+        await lock.release()
+        assert (lock.state, await lock.locked()) == ("free", False)
+
+
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_a_lost_acquisition_of_a_caller_that_has_exited_does_not_hinder_the_next(flavor, etcd):
+    async with flavor.connect(etcd.endpoints) as client:
+        lock = client.lock(next(NAMES), ttl=TTL)
+        assert await elsewhere(flavor, lock.acquire)
+        await client.delete(lock.key)
+        await lock.acquire()
+        await lock.release()
+        assert await elsewhere(flavor, lock.acquire)
+        await lock.release()  # without a lost acquisition, any caller may release
+        assert (lock.state, await lock.locked()) == ("free", False)
+
+
+def test_the_asyncio_methods_still_look_like_coroutine_functions():
+    mock = create_autospec(aio.NamedLock, instance=True)
+    for name in ("acquire", "release"):
+        assert inspect.iscoroutinefunction(getattr(aio.NamedLock, name))
+        asyncio.run(getattr(mock, name)())
+        getattr(mock, name).assert_awaited_once()
 
 
 def test_a_lost_lock_can_be_acquired_again_through_wait_for(etcd):

@@ -448,20 +448,25 @@ class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]]
     # These two note their caller at once, because `wait_for`, `shield` and `gather` run a coroutine in another task.
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, bool]:  # noqa: FBT001, FBT002
-        return self._acquire(self.runner.actor(), blocking=blocking, timeout=timeout)
+        return self._acquire(self._caller(), blocking=blocking, timeout=timeout)
 
     def release(self) -> Coroutine[Any, Any, None]:
-        return self._release(self.runner.actor())
+        return self._release(self._caller())
 
-    async def _acquire(self, caller: Actor, *, blocking: bool, timeout: float | None) -> bool:
+    def _caller(self) -> Actor | None:
+        """Return None outside of a task, as before `run_coroutine_threadsafe`."""
+        actor = self.runner.actor()
+        return actor if actor.is_running() else None
+
+    async def _acquire(self, caller: Actor | None, *, blocking: bool, timeout: float | None) -> bool:
         acquisition = self._prepare(self.runner.block_of, is_block=False, blocking=blocking, timeout=timeout)
-        acquisition.caller = caller
+        acquisition.caller = caller or acquisition.caller
         with suppress(trio_api.LockTimeout), self._acquiring(acquisition):
             await self.runner.enter(acquisition.hold)
             return True
         return False
 
-    async def _release(self, caller: Actor) -> None:
+    async def _release(self, caller: Actor | None) -> None:
         with self._releasing(is_block=False, caller=caller) as acquisition:
             if acquisition is not None:
                 await self.runner.leave(acquisition.hold, _Ending.COMPLETED)
