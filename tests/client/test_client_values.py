@@ -427,6 +427,19 @@ async def test_a_type_that_mixes_plain_bytes_with_a_model_is_refused(flavor, etc
         assert await client.get_value("k", value_type=before) == before(b"abcd")
 
 
+def test_a_model_that_declares_base64_may_contain_a_dataclass_with_bytes():
+    config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+    inner = record_of(data=bytes)
+    model = pydantic.create_model("Encoded", __config__=config, items=(list[inner], ...))
+    value = model(items=[inner(b"\xffab")])
+    assert encode_value(value) == b'{"items":[{"data":"_2Fi"}]}'
+    assert decode_value(m.KeyValue(value=encode_value([value])), list[model]) == [value]
+    plain = pydantic.create_model("Plain", item=(inner, ...))
+    for kind in (tuple[model, inner], pydantic.create_model("Outer", __config__=config, plain=(plain, ...))):
+        with pytest.raises(TypeError, match="mixes plain `bytes`"):
+            decode_value(m.KeyValue(value=b"{}"), kind)
+
+
 def test_bytes_that_are_never_stored_may_stand_beside_a_model():
     kind = record_of(MAGIC=ClassVar[bytes], other=Model | None)
     assert decode_value(m.KeyValue(value=encode_value(kind())), kind) == kind()
