@@ -13,7 +13,9 @@ import trustme
 from tests.client.entry_points import ENTRY_POINTS
 from tests.harness.servers import free_ports, lone_member, running
 from trioetcd.api import messages as m
-from trioetcd.client import EtcdError, Tls, connect
+from trioetcd.client import AuthFailed, EtcdError, Tls, connect
+from trioetcd.client.transport.channel import Channel
+from trioetcd.client.transport.member_search import MemberSearch
 
 pytestmark = [pytest.mark.conformance, pytest.mark.process, pytest.mark.slow]
 
@@ -211,3 +213,34 @@ async def test_a_refusal_is_reported_without_retries(member, options, error):
         for way in ("get", "put", "watch", "register", "lock"):
             failure = await failure_of(ENTRY_POINTS[way], client)
             assert error in failure or (way == "watch" and "permission denied" in failure)  # as etcd 3.5.1 puts it
+
+
+@pytest.mark.parametrize("member", [("newest-etcd", "simple"), ("newest-etcd", "jwt")], ids="-".join, indirect=True)
+async def test_an_idle_client_tries_a_changed_password_only_once(member, monkeypatch):
+    """trioetcd cancels the user's watches instead."""
+
+    async def log_in(channel, original=Channel._log_in):
+        logins.append(channel)
+        await original(channel)
+
+    async def check(search, tasks, original=MemberSearch.run):
+        verdicts.append(await original(search, tasks))
+        return verdicts[-1]
+
+    logins, verdicts, name = [], [], f"user-{next(NUMBERS)}"
+    monkeypatch.setattr("trioetcd.client.transport.watch_checks._INTERVAL_SECONDS", 0.05)
+    monkeypatch.setattr(Channel, "_log_in", log_in)
+    monkeypatch.setattr(MemberSearch, "run", check)
+    async with member.administered() as admin:
+        await admin.call(m.AuthUserAddRequest(name=name, password="pw"))
+        await admin.call(m.AuthUserGrantRoleRequest(user=name, role="root"))
+        async with member.connect(name) as client, client.mirror(name) as mirror:
+            await admin.call(m.AuthUserChangePasswordRequest(name=name, password="new"))
+            verdicts.clear()
+            while len(verdicts) < 6:  # noqa: ASYNC110 # the checks have no event
+                await trio.sleep(0.05)
+            await admin.put(name, "new")
+            await mirror.wait_changed(since=mirror.revision if name not in mirror else 0)
+            assert (len(logins) <= 2, mirror[name]) == (True, b"new")
+            with pytest.raises(AuthFailed):
+                await client.get(name)

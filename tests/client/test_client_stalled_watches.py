@@ -13,6 +13,7 @@ from tests.client.fake_cluster import cluster_of
 from tests.client.stream_balancer import LeastConnections, StreamBalancer
 from tests.proxy.rig import SlowLink
 from trioetcd.api import messages as m
+from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import connect
 from trioetcd.client.blocks import background
 from trioetcd.testing.virtual import VirtualEtcd
@@ -218,6 +219,33 @@ async def test_a_watch_moves_only_once_if_probes_never_reach_its_member(autojump
         with trio.move_on_after(100):
             await anext(watch)
     assert len(watches) == 2
+
+
+@pytest.mark.parametrize(("failures", "moves"), [((), False), ((0,), False), (range(0, 1000, 3), True)])
+async def test_a_watch_behind_a_grpc_proxy_moves_only_if_probes_keep_failing(
+    autojump_clock, transport, failures, moves
+):
+    async def handle(call):
+        header = m.ResponseHeader(member_id=2)
+        if call.path == "/v3/watch":
+            watches.append(await call.begin())
+            await call.tell(m.WatchResponse(header=m.ResponseHeader(member_id=1, revision=1), created=True))
+            await call.wait_disconnect()
+        elif call.path == "/v3/kv/range":
+            await call.read(m.RangeRequest)
+            if next(reads) in failures:
+                await call.refuse(ApiError.of(ErrorKind.NO_LEADER))
+            else:
+                await call.answer(m.RangeResponse(header))
+        else:
+            await call.read(m.MemberListRequest)
+            await call.answer(m.MemberListResponse(header=header, members=[m.Member(name="proxy")]))
+
+    watches, reads = [], itertools.count()
+    async with cluster_of(handle) as (client, _), client.at("one:2379").watch("k") as watch:
+        with trio.move_on_after(40):
+            await anext(watch)
+    assert (len(watches) > 1) == moves
 
 
 @pytest.mark.parametrize("transport", ["grpc", "json"])

@@ -7,6 +7,9 @@ from typing import Final, NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyRequest, StandbyResponse
 
+PROBE_READ: Final = m.RangeRequest(key=b"health", count_only=True)
+"""The client's probe where a proxy does not forward `MemberList`. Members do not count it against a rate limit."""
+
 
 class Rpc(NamedTuple):
     """Describes an RPC. `http_paths` lists its JSON gateway paths, canonical first, and is empty if gRPC-only."""

@@ -8,6 +8,9 @@ member, or fails, says little about this one. If no probe reaches it in time:
     every probe has passed at another member                                     UNREACHED
     neither, as when no new connection opens              UNKNOWN                UNKNOWN
 
+A gRPC proxy moves watches to another member by itself, so there a probe may pass at any member, unless an earlier one
+is still pending. After a failure, several must pass in a row, because etcd's proxy chooses its members in turn.
+
 A silent probe may only be waiting behind a large transfer on a slow link. It counts as stuck if nothing is being
 transferred, or if a later request has overtaken it. One such request needs no quorum, so a member whose disk has
 stalled still responds to it.
@@ -38,6 +41,7 @@ _PROBES_MAX: Final = 32
 """A balancer that chooses among five members at random avoids one of them that often in 1 of 1,200 searches."""
 _MISSES_BEFORE_BURST: Final = 4
 """A balancer that prefers idle members gives a probe to the member of a watch only while the others are busy too."""
+_PROXIED_PASSES: Final = 8
 _PAUSE_SECONDS: Final = 2.5
 _BALANCED_PAUSE_SECONDS: Final = 0.25
 """How long a probe that has not passed delays the next one: normally, and at least when behind a balancer."""
@@ -92,6 +96,7 @@ class MemberSearch:
         self._token = token
         self._log_in = log_in
         self._has_failed = False
+        self._trusted_after = 0  # this number of passes makes up for the failures behind a gRPC proxy
         self._sent = self._latest_answered = 0  # requests are numbered from 1
         self._pending: dict[int, trio.CancelScope] = {}
         self._pause_seconds = _PAUSE_SECONDS
@@ -143,12 +148,12 @@ class MemberSearch:
             return
         self._latest_answered = max(self._latest_answered, number)
         if outcome is NotPassed.FAILED:
-            self._has_failed = True
+            self._has_failed, self._trusted_after = True, len(self.reached) + _PROXIED_PASSES
         elif isinstance(outcome, NotPassed) or outcome == DENIED:  # a refusal is no reason to doubt a member
             self._end(Verdict.SERVED)
         else:
             self.reached.append(outcome)
-            is_trusted = isinstance(outcome, Proxied) and not (self._pending or self._has_failed)
+            is_trusted = isinstance(outcome, Proxied) and not self._pending and len(self.reached) >= self._trusted_after
             if is_trusted or outcome == self._member_id or not (outcome and self._member_id):
                 self._end(Verdict.SERVED)
             elif len(self.reached) == _PROBES_MAX:

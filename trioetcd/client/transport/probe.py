@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
+from trioetcd.api.services import PROBE_READ
 from trioetcd.client.errors import EtcdError, ProtocolError
 from trioetcd.client.transport import NoGrpc
 from trioetcd.client.transport.auth_session import STALE_TOKEN
@@ -51,7 +52,7 @@ async def probe(send: Send, token: str | None) -> Outcome:
         response = await _list_members(send, token)
         is_proxy = response is not None and not all(member.ID for member in response.members)  # it lists itself
         if response is None or is_proxy:
-            response = await send(_READ, m.RangeRequest(key=b"health", count_only=True), token)
+            response = await send(_READ, PROBE_READ, token)
     except FAILURES as error:
         return _outcome_of(error)
     return Proxied(member_of(response)) if is_proxy else member_of(response)

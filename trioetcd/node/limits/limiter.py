@@ -4,13 +4,13 @@
     a lease renewal        refused
     a login [1]            refused    waits
     a release [2]          refused                        refused
-    a member list [3]      refused                        refused
+    a probe [3]            refused                        refused
     a new watcher          refused    waits               refused        refused
     any other              refused    waits               refused
 
 [1] The default never applies to a login. Any login may be root's, because its name is only claimed.
 [2] See `unlocking.py`.
-[3] Our client probes with it every 10 s, even while its program is idle.
+[3] `MemberList` or `PROBE_READ`. Our client sends one every 10 s, even while its program is idle.
 
 The rate delays calls instead of refusing them, because etcd's Go client treats a refusal as final: it would lose its
 watches and keep its locks. `waiting_calls.py` has the queue.
@@ -29,6 +29,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.api.proto_codec import encoded_size
+from trioetcd.api.services import PROBE_READ
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.node.limits.charges import CallLimiter, Refused, seconds_left
@@ -88,7 +89,8 @@ class Limiter(CallLimiter):
     def queue(
         self, client: Client, name: str, request: object, context: CallContext, size_bytes: int, seconds_max: float, /
     ) -> Ticket | None:
-        if name in (_RENEWAL, "MemberList") or (client.allowance is not None and _is_spared(client.allowance, name)):
+        is_free = name in (_RENEWAL, "MemberList") or request == PROBE_READ
+        if is_free or (client.allowance is not None and _is_spared(client.allowance, name)):
             return None
         # Permissions are judged as they are now, so that a release with an outdated JWT learns that without waiting.
         verified = context._replace(user=client.name) if client.is_user else context
