@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 
 from tests.client.flavors import for_each_client
-from trioetcd.client import EtcdError, KeyNotFound, put_op
+from trioetcd.client import EtcdError, KeyNotFound, LeaseNotFound, put_op
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -27,36 +29,69 @@ async def test_a_key_outlasts_its_client_and_expires_unless_it_is_rewritten(flav
         assert left == {b"n/extended": b"old", b"n/permanent": b"new"}
 
 
-async def test_a_repeated_put_renews_its_lease_or_replaces_one_that_has_ended(autojump_clock):
+async def lease_count(client):
+    await trio.sleep(1)
+    return len((await client.leases()).leases)
+
+
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_a_repeated_put_leaves_one_lease_for_each_key(flavor):
+    with MemoryServer() as etcd:
+        async with flavor.connect(etcd.endpoints) as client:
+            await client.put("k", "outside", ttl=600)
+            for number in range(3):
+                revision = (await client.namespace("n/").put("k", "", ttl=600 + number)).header.revision
+                assert await client.put_if_unchanged("n/k", "inside", mod_revision=revision, ttl=600)
+        with etcd.connect() as reader:
+            assert [pair.value for pair in reader.scan("", prefix=True)] == [b"outside", b"inside"]
+            assert len(reader.leases().leases) == 2
+
+
+async def test_concurrent_puts_leave_one_lease(autojump_clock):
+    async with VirtualEtcd(1, latency=0.01).running() as etcd, etcd.connect(transport="json") as client:
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(partial(client.put, "k", "value", ttl=600))
+        assert (await lease_count(client), await client.get_value("k")) == (1, b"value")
+
+
+async def test_a_replaced_lease_stays_if_it_has_a_key_outside_the_namespace(autojump_clock):
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
-        await client.put("k", "outside", ttl=6)
-        for _ in range(3):
-            await client.namespace("n/").put("k", "inside", ttl=6)
-            await trio.sleep(4)
-        assert (await client.get_value("k"), await client.get_value("n/k")) == (None, b"inside")
-        assert len((await client.leases()).leases) == 1
-        await client.put("k", "again", ttl=6)
-        await trio.sleep(4)
-        assert (await client.get_value("k"), await client.get_value("n/k")) == (b"again", None)
+        await client.namespace("n/").put("k", ttl=600)
+        await client.put("other", "kept", lease=(await client.get("n/k")).kvs[0].lease)
+        await client.namespace("n/").put("k", ttl=600)
+        assert (await lease_count(client), await client.get_value("other")) == (2, b"kept")
 
 
-async def test_puts_that_keep_failing_do_not_keep_the_old_value_alive(autojump_clock):
+@pytest.mark.parametrize("seconds", [0, 1])
+async def test_a_program_may_revoke_the_previous_lease_itself(autojump_clock, seconds):
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        await client.put("k", "old", ttl=600)
+        previous = (await client.put("k", "new", ttl=600, prev_kv=True)).prev_kv.lease
+        await trio.sleep(seconds)
+        await client.lease_revoke(previous)
+        assert (await lease_count(client), await client.get_value("k")) == (1, b"new")
+        with pytest.raises(LeaseNotFound):
+            await client.lease_revoke(previous)
+
+
+async def test_a_failed_put_leaves_the_old_value_its_time(autojump_clock):
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         await client.put("k", "old", ttl=6)
-        for _ in range(3):
+        for expected in (b"old", None):
             with pytest.raises(EtcdError, match="value is provided"):
                 await client.put("k", "new", ttl=6, ignore_value=True)
-            assert len((await client.leases()).leases) <= 1
-            await trio.sleep(3)
-        assert await client.get_value("k") is None
+            await trio.sleep(4)
+            assert await client.get_value("k") == expected
 
 
-async def test_only_the_latest_leases_are_remembered(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trioetcd.client.operations.calls.TTL_LEASES_MAX", 2)
+async def test_only_the_latest_keys_are_remembered(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trioetcd.client.operations.ttl_leases.KEYS_MAX", 2)
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         for key in "abacab":
             await client.put(key, ttl=600)
-        assert len((await client.leases()).leases) == 4
+        assert await lease_count(client) == 4
 
 
 async def test_a_refused_put_leaves_no_key_and_no_lease(autojump_clock):
