@@ -52,6 +52,18 @@ async def test_a_listing_equals_the_entries_of_all_keys(autojump_clock, monkeypa
             assert requests <= max(len(entries), 1)
 
 
+async def test_a_listing_in_parts_repeats_no_folder(autojump_clock, monkeypatch):
+    """A folder may reach beyond the guessed ends of several parts."""
+    monkeypatch.setattr(folders, "_PAGE_KEYS_MIN", 1)
+    monkeypatch.setattr(folders, "_PAGE_KEYS_MAX", 1)
+    monkeypatch.setattr("trioetcd.client.operations.paging._COUNTED_MAX", 1)
+    keys = [b"a%c" % number for number in range(35, 47)] + [b"a/%c" % number for number in range(256)] + [b"b"]
+    async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
+        for batch in batches(keys):
+            await client.txn(success=batch)
+        assert (await list_all(client, b""))[0] == [*dict.fromkeys(entry_of(key, b"") for key in keys)]
+
+
 async def test_a_listing_skips_large_folders_and_keeps_its_revision(autojump_clock):
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         for batch in batches([*LARGE_FOLDER, b"a/old"]):

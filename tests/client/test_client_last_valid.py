@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from tests.client.answers import MEMBER
@@ -86,3 +88,24 @@ async def test_a_reload_keeps_the_values_of_keys_that_were_never_deleted(autojum
             await mirror.wait_synced()
             assert (len(mirror), mirror["before"], mirror["during"]) == (2, 1, 1)
             assert set(mirror.errors) == {"before", "during", "recreated"}
+
+
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_a_typo_in_a_new_setting_raises_only_in_a_new_mirror(flavor):
+    with MemoryServer() as etcd:
+        async with flavor.connect(etcd.endpoints) as client:
+            await client.put("old", 1)
+            async with client.mirror("", prefix=True, value_type=int) as running:
+                for typo in ("2,", "3,"):
+                    await client.put("new", typo)
+                    await running.wait_synced()
+                    config = getattr(running, "target", running)
+                    assert json.dumps({"new": 0, "old": 0, **config}) == '{"new": 0, "old": 1}'
+                    assert (config.get(b"new"), config[b"old"], [*config.errors]) == (None, 1, ["new"])
+                async with client.mirror("new", value_type=int) as started:
+                    with pytest.raises(InvalidValue):
+                        started["new"]
+                await client.put("new", 2)
+                await running.wait_synced()
+                assert (running["new"], running.errors) == (2, {})

@@ -13,10 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 
-import trioetcd.client
 from tests.harness.servers import REPOSITORY
 from tests.manual.programs import FENCED, URL, program_under, run
-from trioetcd.client import LeaseNotFound, Unavailable, aio
+from trioetcd.client import LeaseLost, LeaseNotFound, Unavailable, aio
 from trioetcd.client.bridge import thread
 from trioetcd.client.recipes import key_queue
 
@@ -148,15 +147,13 @@ def test_a_payment_that_is_repeated_after_a_lost_response_is_made_once(etcd, cli
 
 
 def test_a_job_fails_if_its_lock_ends_just_before_the_write(etcd, client, monkeypatch):
-    put_op = trioetcd.client.put_op
-
-    def put_too_late(*arguments):
+    def put_too_late(*arguments, put=aio.Transaction.put):
         client.delete("nightly-report/", prefix=True)
-        return put_op(*arguments)
+        put(*arguments)
 
-    monkeypatch.setattr(trioetcd.client, "put_op", put_too_late)
+    monkeypatch.setattr(aio.Transaction, "put", put_too_late)
     monkeypatch.setattr(key_queue, "abandon_if_deleted", lambda *_, **__: nullcontext())  # the holder notices too late
-    with pytest.raises(RuntimeError, match="the lock was lost"):
+    with pytest.raises(LeaseLost, match="the transaction was not committed"):
         Running(JOB, etcd).finish()
     assert client.get_value("last-report") is None
 

@@ -197,17 +197,9 @@ async def a_repeated_payment_is_made_once(trial):
 
 @promise("Run a job on one host at a time")
 async def each_report_is_written_by_another_holder_of_the_lock(trial):
-    async def run():
-        try:
-            return await trial.run()
-        except* RuntimeError as errors:
-            if "the lock was lost before" not in str(errors.exceptions[0]):
-                raise
-        return Run([], is_complete=False, seconds=0)
-
     # The check needs the whole history.
     kinds = ("kill", "pause", "partition", "pause_client", "cut_connections", "lose_response")
-    runs = await trial.repeat(run, copies=2, kinds=kinds)
+    runs = await trial.repeat(trial.run, copies=2, kinds=kinds)
     queue, writers = {}, []
     for event in await trial.etcd.in_trio(partial(true_history, trial.etcd.member(await trial.etcd.leader()))):
         if event.key == b"last-report":
@@ -292,7 +284,7 @@ def test_a_program_keeps_its_promise(page, heading, seed):
     ("heading", "precaution", "mistake"),
     [
         ("Update several keys atomically", 'await txn.get("payments/42")', "False"),
-        ("Run a job on one host at a time", "compare=[lock.guard], ", ""),
+        ("Run a job on one host at a time", ", compare=[lock.guard]", ""),
         ("Keep a cache up to date", "cache.update(pairs)", "pass"),
     ],
 )

@@ -112,9 +112,7 @@ def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes
     return start, b"" if range_end is None else to_bytes(range_end)
 
 
-class TextMapping(
-    Mapping[Any, V], Generic[V, K]
-):  # with `K` keys, mypy would reject the other type in `key in mapping`
+class TextMapping(Mapping[Any, V], Generic[V, K]):  # with `K` keys, mypy would reject `b"key" in mapping`
     """A mapping whose keys may be given as text or as bytes."""
 
     @abstractmethod

@@ -81,9 +81,9 @@ class Transaction:
             failure=[txn_op(m.TxnRequest(compare=[one])) for one in required],
         )
         if not response.succeeded:
-            for one, result in zip(required, response.responses, strict=True):
-                if not result.response_txn.succeeded:
-                    raise _error_of(one)
+            results = zip(required, response.responses, strict=True)
+            if failed := [one for one, result in results if not result.response_txn.succeeded]:
+                raise _error_of(failed)
         return response.succeeded
 
     def _unchanged(self) -> list[m.Compare]:
@@ -110,11 +110,11 @@ class Transaction:
         self._written[to_bytes(key)] = (value, op)
 
 
-def _error_of(failed: m.Compare) -> EtcdError:
+def _error_of(failed: Sequence[m.Compare]) -> EtcdError:
     """A guard raises what its block would, so that the error does not depend on which notices the loss first."""
-    if isinstance(failed.key, GuardKey):
-        return LeaseLost(f"the transaction was not committed, because the lock or leadership {failed.key!r} has ended")
-    message = f"the transaction was not committed, because the comparison of {failed.key!r} is false"
+    if guards := [one.key for one in failed if isinstance(one.key, GuardKey)]:
+        return LeaseLost(f"the transaction was not committed, because the lock or leadership {guards[0]!r} has ended")
+    message = f"the transaction was not committed, because the comparison of {failed[0].key!r} is false"
     return FailedPrecondition(Code.FAILED_PRECONDITION, message)
 
 
