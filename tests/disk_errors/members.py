@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.disk_errors.faults import Fault
-from trioetcd.cli.member.serve import _convert_etcd_directory  # the step of `serve` before the event loop starts
+from trioetcd.cli.member.serve import _replace_files  # the step of `serve` before the event loop starts
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
@@ -68,7 +68,7 @@ async def read_state(client: Client) -> State:
 def convert(root: Path, wal_dir: Path | None = None) -> str | None:
     """Run only the conversion that precedes a start, and return the message with which it fails, if any."""
     try:
-        _convert_etcd_directory(MemberConfig(data_dir=root / "data", wal_dir=wal_dir), null_logger())
+        _replace_files(MemberConfig(data_dir=root / "data", wal_dir=wal_dir), null_logger())
     except StartRefused as error:
         return str(error)
     return None
@@ -81,7 +81,7 @@ def serve(root: Path, work: Callable[[Client], Awaitable[Any]] = read_state, **s
         async with MemoryCluster(1, start=False, data_dir=root / "data", **SETTINGS | settings) as cluster:
             (member,) = cluster.members
             use_real_files(member)
-            _convert_etcd_directory(member.config, null_logger())
+            _replace_files(member.config, null_logger())
             await member.start()
             result = None
             with suppress(EtcdError, AssertionError):  # the member has failed, and has no client any more

@@ -122,6 +122,20 @@ def replace_a_host(reader: Session, steps: Iterator[str]) -> None:
     )
 
 
+def restore_a_snapshot(reader: Session) -> None:
+    """Follow RECOVERY.md, although the settings of two hosts still list the replaced one."""
+    (restore,) = (block for block in blocks("RECOVERY.md") if "$HOSTS" in block)
+    assert restore.count("ssh $HOST") == 3
+    reader.run(
+        "sudo systemctl stop trioetcd-backup; trioetcd snapshot save backup.snap; trioetcd put app/greeting lost"
+    )
+    assert reader.run(restore).count("At its next start") == 3
+    reader.repeat("trioetcd endpoint health 2>&1", {"is healthy": 3})
+    assert reader.run("trioetcd get app/greeting --print-value-only") == "hello\n"
+    members = reader.run("trioetcd member list")
+    assert sorted(re.findall(r", started, (.+?), .*, false\n", members)) == [ADDRESSES[n] for n in (0, 1, 3)]
+
+
 def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, prometheus: Path) -> None:
     shutil.copytree(prometheus, tmp_path / "prometheus", symlinks=True, ignore=shutil.ignore_patterns("*.deb", "share"))
     steps, browser = blocks(), chromium()
@@ -156,6 +170,7 @@ def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, promethe
     soon = 'trioetcd_certificate_lifetime_seconds{kind="certificate",endpoint="peer"} < 21 * 86400'
     reader.repeat(f"promtool query instant http://127.0.0.1:9090 '{soon}'", {"=>": 3})
     assert "=>" not in reader.run("""promtool query instant http://127.0.0.1:9090 'ALERTS{alertstate="firing"}'""")
+    restore_a_snapshot(reader)
 
 
 def test_the_source_distribution_runs_the_tutorials_cluster(reader: Session) -> None:

@@ -36,7 +36,7 @@ BLOCKS = {
     DELETED: 5,
     "The root password is lost": 3,
     ALL_LOST: 2,
-    SNAPSHOTS: 2,
+    SNAPSHOTS: 3,  # the last is in tests/installation/test_tutorial.py
 }
 """How many command blocks the tests below run from each section."""
 
@@ -273,13 +273,12 @@ def test_a_lost_root_password_is_replaced(page: Page) -> None:
 
 
 def restore_all(page: Page) -> None:
-    page.run("for name in m1 m2 m3; do mv $name.trioetcd $name.trioetcd.old; done")
     page.run(page.blocks(SNAPSHOTS)[1])
     start(page, *NAMES)
 
 
 def test_a_lost_cluster_is_restored_from_the_documented_snapshot(page: Page) -> None:
-    save, _ = page.blocks(SNAPSHOTS)
+    save = page.blocks(SNAPSHOTS)[0]
     assert "│ REVISION │" in page.run(save)
     page.run("trioetcd put later 2")
     page.kill(*NAMES)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
+from contextlib import ExitStack
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
@@ -48,6 +50,10 @@ def state(server: Server) -> tuple[int, str]:
 def members(server: Server) -> list[tuple[str, bool]]:
     listed = call(server, "/v3/cluster/member/list", {})["members"]
     return sorted((one["name"], one.get("isLearner", False)) for one in listed)
+
+
+def directory_flags(server: Server) -> list[str]:
+    return [one for one in server.command if one.startswith(("--name=", "--data-dir=", "--initial-advertise"))]
 
 
 def refusal(server: Server) -> str:
@@ -148,7 +154,7 @@ def test_a_start_that_cannot_restore_keeps_the_data_and_says_how_to_cancel(membe
     assert f"rm -r {member.data_dir / 'restore-in-progress'}" in message
     (member.data_dir / "restore-in-progress/snapshot").unlink()
     assert "has no snapshot" in refusal(member)
-    leave(snapshot, member)
+    leave(snapshot, member, extra=("--initial-cluster", f"m1=http://127.0.0.1:{member.peer_port}"))
     with running(member):
         assert state(member) == (2 + GAP, "saved")
 
@@ -158,6 +164,11 @@ async def test_an_embedded_member_does_not_ignore_a_pending_restore(member: Serv
     with pytest.raises(StartRefused, match=r"a snapshot is waiting to be restored .* `trioetcd serve"):
         async with embed(member.data_dir, name="m1"):
             pass
+    member.command = [one for one in member.command if not one.startswith(("--name", "--initial-"))]
+    with running(member):
+        pass
+    async with embed(member.data_dir, name="m1") as client:
+        assert await client.get_value("a") == b"saved"
 
 
 def test_the_previous_release_does_not_ignore_it_and_serves_the_result(member: Server, snapshot: Path) -> None:
@@ -200,7 +211,11 @@ def test_a_store_that_was_bumped_very_far_is_refused_with_the_bump_to_use(member
     bump = [f"--bump-revision={1000 * GAP}", "--mark-compacted"]
     assert run("utl", "snapshot", "restore", snapshot, "--data-dir", member.data_dir, *bump).exit_code == 0
     leave(snapshot, member)
-    assert f"--bump-revision {1000 * GAP + GAP // 2} --mark-compacted" in refusal(member)
+    (bump,) = re.findall(r"--bump-revision \d+ --mark-compacted", refusal(member))
+    shutil.rmtree(member.data_dir)
+    assert run("utl", "snapshot", "restore", snapshot, *directory_flags(member), *bump.split()).exit_code == 0
+    with running(member):
+        assert state(member)[0] > 2 + 1000 * GAP
 
 
 def test_etcds_directory_is_replaced_once_etcd_has_stopped(tmp_path: Path) -> None:
@@ -214,6 +229,31 @@ def test_etcds_directory_is_replaced_once_etcd_has_stopped(tmp_path: Path) -> No
     with running(member := switched(etcd, "trioetcd")):
         assert state(member) == (2 + GAP, "saved")
     assert (etcd.data_dir / "before-restore/member/snap/db").exists()
+
+
+def test_of_members_that_were_restored_alone_one_serves_and_the_remedy_unites_them(
+    snapshot: Path, tmp_path: Path
+) -> None:
+    def survivor() -> list[Server] | None:
+        alive = [one for one in servers if one.exit_code() is None]
+        return alive if len(alive) <= 1 else None
+
+    servers = cluster_of("trioetcd", tmp_path, count=3)
+    with ExitStack() as stack:
+        for server in servers:
+            assert run("utl", "snapshot", "restore", snapshot, "--data-dir", server.data_dir).exit_code == 0
+        for server in servers:
+            server.spawn()
+            stack.callback(server.stop)
+        (serving,) = wait_for(survivor, "two members to exit", seconds_max=120)
+        serving.wait_ready()
+        put(serving, "a", "alone")
+    for server in servers:
+        assert server is serving or "trioetcd restore FILE --data-dir DATA-DIR" in server.exit_message()
+    leave(snapshot, *servers)
+    with running(*servers):
+        assert [len(members(one)) for one in servers] == [3, 3, 3]
+        assert {state(one)[1] for one in servers} == {"saved"}
 
 
 def test_a_cluster_that_grew_by_join_is_restored_twice_with_one_command(tmp_path: Path) -> None:
