@@ -14,7 +14,6 @@ from tests.buffers.rows import (
     ROWS,
     UNCONSUMED,
     WATCH_SHARE,
-    constant,
 )
 from tests.harness.servers import REPOSITORY
 
@@ -35,7 +34,7 @@ def test_the_page_has_the_limits_of_the_source() -> None:
 def test_the_page_has_the_shares_of_the_source() -> None:
     rows = re.findall(r"^\| 1/(\d+) \| (.+)\. \|$", (REPOSITORY / "docs" / "BUFFERS.md").read_text(), re.MULTILINE)
     page = {name: int(divisor) for divisor, names in rows for name in names.split(". ")}
-    assert page == {UNCONSUMED: 1} | {name: constant(path) for name, path in DIVISORS.items()}
+    assert page == {UNCONSUMED: 1} | DIVISORS
 
 
 def test_every_module_that_creates_a_queue_is_listed() -> None:

@@ -7,6 +7,7 @@ from collections.abc import Generator
 import trio
 
 from trioetcd.frontend.large_requests import CONCURRENCY_MAX, decode_large
+from trioetcd.scheduling.fairness.flows import OWN
 
 
 async def test_the_number_of_large_requests_decoded_concurrently_is_limited() -> None:
@@ -21,6 +22,6 @@ async def test_the_number_of_large_requests_decoded_concurrently_is_limited() ->
 
     async with trio.open_nursery() as nursery:
         for number in range(3 * CONCURRENCY_MAX):
-            nursery.start_soon(decode_large, steps(number))
+            nursery.start_soon(decode_large, steps(number), OWN.client)
     assert len(seen) == 15 * CONCURRENCY_MAX
     assert max(seen) == CONCURRENCY_MAX

@@ -16,6 +16,7 @@ from tests.memory.limit import check_limit
 from tests.memory.mix import check_mix
 from tests.memory.refusals import CASES, check_refusals
 from tests.memory.transfer import check_transfer
+from tests.memory.unattended import check_unattended
 from tests.memory.workloads import WORKLOADS
 
 
@@ -24,8 +25,8 @@ def main() -> int:
     parser.add_argument(
         "check",
         nargs="?",
-        choices=("estimate", "limit", "transfer", "deletion", "capacity", "full", "refusals", "mix"),
-        help="default: all but `capacity`, `full`, `refusals` and `mix`, which take minutes",
+        choices=("estimate", "limit", "transfer", "deletion", "capacity", "full", "refusals", "mix", "unattended"),
+        help="default: the first four, because the others take minutes",
     )
     parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="the writes of `limit`")
     parser.add_argument(
@@ -35,7 +36,8 @@ def main() -> int:
     parser.add_argument("--inputs", nargs="+", choices=INPUTS, default=[*INPUTS], help="for `full` (default: all)")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES], help="for `refusals` (default: all)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="for `mix` (default: random)")
-    parser.add_argument("--seconds", type=float, default=600, help="the duration of `mix` (default: 600)")
+    parser.add_argument("--seconds", type=float, help="the duration of `mix` (600) or `unattended` (1800)")
+    parser.add_argument("--flag", action="append", default=[], help="a member's flag, for `capacity` and `full`")
     arguments = parser.parse_args()
     try:
         if arguments.check in (None, "estimate"):
@@ -47,13 +49,15 @@ def main() -> int:
         if arguments.check in (None, "deletion"):
             check_deletion()
         if arguments.check == "capacity":
-            check_capacity(arguments.limit_mib << 20)
+            check_capacity(arguments.limit_mib << 20, arguments.flag)
         if arguments.check == "full":
-            check_full(arguments.limit_mib << 20, arguments.inputs)
+            check_full(arguments.limit_mib << 20, arguments.inputs, arguments.flag)
         if arguments.check == "refusals":
             check_refusals(arguments.cases)
         if arguments.check == "mix":
-            check_mix(arguments.limit_mib << 20, arguments.seed, arguments.seconds)
+            check_mix(arguments.limit_mib << 20, arguments.seed, arguments.seconds or 600)
+        if arguments.check == "unattended":
+            check_unattended(arguments.limit_mib << 20, arguments.seconds or 1800)
     except Unavailable as error:
         print(f"SKIPPED: {error}", file=sys.stderr)
         return SKIPPED_EXIT_CODE

@@ -40,10 +40,10 @@ from trioetcd.storage.mvcc.revision import MAIN_SHIFT, record_key
 from trioetcd.storage.schema import LEASE_PREFIX, id_key
 
 _NEARLY_FULL_KEYS = 680_000
-_REFUSALS = ("too many requests", "too little free memory", "database space exceeded", "larger than max")
+_REFUSALS = ("too many requests", "too little free memory", "database space exceeded", "larger than max", "too many op")
 
 
-def _refusal(error: Exception) -> str:
+def refusal(error: Exception) -> str:
     """Return the kind of a refusal, and raise any other error."""
     for text in _REFUSALS:
         if text in str(error):
@@ -51,15 +51,15 @@ def _refusal(error: Exception) -> str:
     raise error
 
 
-def _outcome(member: Server, path: str, body: dict[str, object]) -> str:
+def outcome_of(member: Server, path: str, body: dict[str, object]) -> str:
     try:
         call(member, path, body, seconds_max=SECONDS_MAX)
     except ServerError as error:
-        return _refusal(error)
+        return refusal(error)
     return "served"
 
 
-def _over_grpc(
+def over_grpc(
     targets: list[Server], tasks: int, numbers: Iterable[int], send: Callable[[Client, int], Awaitable[object]]
 ) -> Counter[str]:
     """Make a call for each number, from concurrent tasks with one connection to each target. Stop at NOSPACE."""
@@ -71,7 +71,7 @@ def _over_grpc(
                 await send(client, number)
                 outcomes["served"] += 1
             except EtcdError as error:
-                outcomes[_refusal(error)] += 1
+                outcomes[refusal(error)] += 1
                 await trio.sleep(0.2)
             if outcomes["database space exceeded"]:
                 return
@@ -126,7 +126,7 @@ def _burst(members: list[Server]) -> None:
     value = Random(0).randbytes(1_000_000)
     for where, targets in (("the leader", [wait_leader(members)]), ("all members", members)):
         for tasks, size in ((64, len(value)), (1000, 100_000)):
-            outcomes = _over_grpc(
+            outcomes = over_grpc(
                 targets, tasks, range(3 * tasks), lambda client, n, size=size: client.put(f"{n % 64}", value[:size])
             )
             report(f"{tasks} concurrent puts of {size:,} bytes to {where} over gRPC: {dict(outcomes)}", members)
@@ -134,13 +134,13 @@ def _burst(members: list[Server]) -> None:
             _wait_for_no_alarm(members)
         bodies = [{"key": "YQ==", "value": encoded(value)}] * 192
         with ThreadPoolExecutor(64) as pool:
-            outcomes = Counter(pool.map(_outcome, targets * 192, ["/v3/kv/put"] * 192, bodies))
+            outcomes = Counter(pool.map(outcome_of, targets * 192, ["/v3/kv/put"] * 192, bodies))
         report(f"64 concurrent puts of 1 MB to {where} as JSON: {dict(outcomes)}", members)
         assert outcomes["served"]
         _wait_for_no_alarm(members)
-    outcome = _outcome(members[0], "/v3/kv/put", {"key": "YQ==", "value": "A" * 32_000_000})
+    outcome = outcome_of(members[0], "/v3/kv/put", {"key": "YQ==", "value": "A" * 32_000_000})
     report(f"A request of 32 MB: {outcome}", members)
-    outcomes = _over_grpc(members[:1], 500, range(500), lambda client, _: client.get("a"))
+    outcomes = over_grpc(members[:1], 500, range(500), lambda client, _: client.get("a"))
     report(f"500 concurrent gets of 1 MB: {dict(outcomes)}", members)
     assert outcomes.keys() == {"served"}
     check_hashes(members)
@@ -151,7 +151,7 @@ def _burst_when_full(members: list[Server]) -> None:
     _burst(members)
     ranges = [{"request_range": under(b"jobs/") | {"keys_only": True}}] * 128
     report(
-        f"A transaction that lists them 128 times: {_outcome(members[0], '/v3/kv/txn', {'success': ranges})}", members
+        f"A transaction that lists them 128 times: {outcome_of(members[0], '/v3/kv/txn', {'success': ranges})}", members
     )
 
 
@@ -190,8 +190,8 @@ def _leases(members: list[Server]) -> None:
     for first, last in ((1, 20_000), (20_001, 630_000), (630_001, 671_000)):
         lease_ids = range((1 << 62) + first, (1 << 62) + last + 1)
         _add_records(members, [(id_key(LEASE_PREFIX, one), msgpack.packb((3600, 0))) for one in lease_ids])
-        listed = [_outcome(member, "/v3/lease/leases", {}) for member in members]
-        hashed = [_outcome(member, "/v3/maintenance/hash", {}) for member in members]
+        listed = [outcome_of(member, "/v3/lease/leases", {}) for member in members]
+        hashed = [outcome_of(member, "/v3/maintenance/hash", {}) for member in members]
         report(f"{last:,} leases; lists: {listed}; hashes: {hashed}", members)
         if last == 20_000:
             assert {*listed, *hashed} == {"served"}
@@ -202,7 +202,7 @@ def _leases(members: list[Server]) -> None:
 def _lease_keys(members: list[Server]) -> None:
     call(members[0], "/v3/lease/grant", {"ID": 7, "TTL": 3600})
     written = write(members[0], puts(b"jobs/", count(), key_bytes=1000, lease=7))
-    listed = [_outcome(member, "/v3/lease/timetolive", {"ID": 7, "keys": True}) for member in members]
+    listed = [outcome_of(member, "/v3/lease/timetolive", {"ID": 7, "keys": True}) for member in members]
     report(f"Listing a lease's {written:,} keys of 1,000 bytes: {listed}", members)
 
 
@@ -231,7 +231,7 @@ def _open_watch(member: Server, requests: list[dict[str, object]], stack: ExitSt
     outcomes = Counter[str]()
     for _ in requests:
         line = response.readline().decode()
-        outcomes["served" if "cancel" not in line and '"created"' in line else _refusal(ServerError(line))] += 1
+        outcomes["served" if "cancel" not in line and '"created"' in line else refusal(ServerError(line))] += 1
     return outcomes
 
 
@@ -272,10 +272,10 @@ def _connections(members: list[Server]) -> None:
 
 def _accounts(members: list[Server]) -> None:
     for added in range(400):
-        outcome = _outcome(members[0], "/v3/auth/role/add", {"name": f"{added}".ljust(1_000_000)})
+        outcome = outcome_of(members[0], "/v3/auth/role/add", {"name": f"{added}".ljust(1_000_000)})
         if outcome != "served":
             break
-    listed = _outcome(members[0], "/v3/auth/role/list", {})
+    listed = outcome_of(members[0], "/v3/auth/role/list", {})
     report(f"{outcome} after {added} roles with names of 1 MB; their list: {listed}", members)
     for number in range(2):
         call(members[0], "/v3/auth/role/delete", {"role": f"{number}".ljust(1_000_000)})

@@ -56,6 +56,20 @@ def write(member: Server, operations: Iterator[dict[str, Any]], size: int = OPER
     return count
 
 
+def metric(member: Server, name: str) -> float:
+    with closing(http_connection(member.http_address, tls=None, seconds_max=SECONDS_MAX)) as connection:
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
+
+def fill_to(members: Sequence[Server], percent: int) -> None:
+    """Add keys until they take this much of the memory quota of a limit of 256 MiB."""
+    missing_bytes = (128 << 20) * percent / 100 - metric(members[0], "trioetcd_memory_charged_bytes")
+    keys = range(int(missing_bytes / 1152))
+    assert write(members[0], puts(b"fill%d/" % percent, keys, key_bytes=1000)) == len(keys)
+
+
 def first_events(member: Server, request: dict[str, Any]) -> dict[str, Any]:
     """Return the first response of a watch after its creation."""
     with closing(http_connection(member.http_address, tls=None, seconds_max=SECONDS_MAX)) as connection:

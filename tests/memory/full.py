@@ -9,6 +9,7 @@ from itertools import count
 from tests.harness.calls import call, status
 from tests.harness.servers import Server, running
 from tests.memory.buffers import FLAGS, LOADS, ON_ONE_MEMBER
+from tests.memory.clients import CLIENTS
 from tests.memory.filling import (
     JOBS,
     SECONDS_MAX,
@@ -26,25 +27,29 @@ from tests.memory.filling import (
 from tests.memory.members import equal_members
 from tests.memory.workloads import OPERATIONS
 
+_ON_ONE_MEMBER = ON_ONE_MEMBER | CLIENTS.keys() - {"small-bursts"}
+_FLAGS = FLAGS | {"history": ("--compact-when-full=false",)}
 _KEYS_MIN = {256 << 20: 700_000, 1 << 30: 4_500_000}
 
 
-def check_capacity(limit_bytes: int) -> None:
+def check_capacity(limit_bytes: int, flags: list[str]) -> None:
     """One member takes the promised number of keys, restarts, and deletes them all."""
-    with equal_members(1, limit_bytes) as members, running(*members):
-        written = write(members[0], puts(b"jobs/", count()))
-        report(f"Refused after {written:,} keys", members)
-        assert written >= _KEYS_MIN.get(limit_bytes, 0)
-        restart(members)
-        delete_all(members, written)
+    with equal_members(1, limit_bytes) as members:
+        members[0].command = [*members[0].command, *flags]
+        with running(*members):
+            written = write(members[0], puts(b"jobs/", count()))
+            report(f"Refused after {written:,} keys", members)
+            assert written >= _KEYS_MIN.get(limit_bytes, 0)
+            restart(members)
+            delete_all(members, written)
 
 
-def check_full(limit_bytes: int, names: list[str]) -> None:
+def check_full(limit_bytes: int, names: list[str], flags: list[str]) -> None:
     for name in names:
         print(f"-- {name}", flush=True)
-        with equal_members(1 if name in ON_ONE_MEMBER else 3, limit_bytes) as members:
+        with equal_members(1 if name in _ON_ONE_MEMBER else 3, limit_bytes) as members:
             for member in members:
-                member.command = [*member.command, *FLAGS.get(name, ())]
+                member.command = [*member.command, *_FLAGS.get(name, ()), *flags]
             with running(*members):
                 INPUTS[name](members)
 
@@ -97,6 +102,7 @@ INPUTS: dict[str, Callable[[list[Server]], None]] = {
     "history": _history,
     "responses": _responses,
     **LOADS,
+    **CLIENTS,
 }
 
 

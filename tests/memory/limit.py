@@ -1,4 +1,4 @@
-"""A member with the image's settings takes twice as many revisions as its memory limit can hold, and restarts."""
+"""A member with default flags takes twice as many revisions as its memory limit can hold, and restarts."""
 # ruff: noqa: T201
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from tests.memory.workloads import OPERATIONS, Workload
 
 
 def check_limit(workload: Workload, limit_bytes: int, release: str | None) -> None:
-    with limited_members(1, limit_bytes, release, "--compact-when-full") as ((member,), _):
+    with limited_members(1, limit_bytes, release, *(["--compact-when-full"] if release else [])) as ((member,), _):
         with running(member):
             try:
                 _write(member, workload, 2 * limit_bytes // workload.revision_bytes)
@@ -23,7 +23,7 @@ def check_limit(workload: Workload, limit_bytes: int, release: str | None) -> No
                 lines = [line for line in member.log_path.read_text().splitlines() if "memory" in line]
                 print(*lines[:2], *lines[-1:], sep="\n")
                 print(sum("compacted the oldest" in line for line in lines), "compactions")
-        assert "history may outgrow" in lines[0], "no warning came before the first compaction"
+        assert "approaching the memory quota" in lines[0], "no warning came before the first compaction"
 
 
 def _write(member: Server, workload: Workload, revisions: int) -> None:

@@ -37,14 +37,15 @@ def limited_members(
 
 
 @contextmanager
-def equal_members(count: int, limit_bytes: int, *, are_separate: bool = False) -> Iterator[list[Server]]:
-    """Yield members that have not started, each with the limit to itself. Fail if the kernel has killed any."""
+def equal_members(count: int, limit_bytes: int, *, separate: int = 0) -> Iterator[list[Server]]:
+    """Yield a cluster's members, and then `separate` lone ones. None has started, and each has the limit to itself.
+
+    Fail if the kernel has killed any.
+    """
     with TemporaryDirectory(dir=_ON_DISK) as folder, child_cgroup(_own_group(), {}) as parent:
-        if are_separate:
-            members = [lone_member("trioetcd", Path(folder, str(number))) for number in range(count)]
-        else:
-            members = cluster_of("trioetcd", Path(folder), count=count)
-        groups = [parent / f"m{number + 1}" for number in range(count)]
+        members = cluster_of("trioetcd", Path(folder), count=count)
+        members += [lone_member("trioetcd", Path(folder, f"lone{number}")) for number in range(separate)]
+        groups = [parent / f"m{number + 1}" for number in range(len(members))]
         for member, group in zip(members, groups, strict=True):
             group.mkdir()
             for name, value in _limits(limit_bytes).items():

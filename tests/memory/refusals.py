@@ -26,7 +26,7 @@ from tests.memory.filling import (
 from tests.memory.members import equal_members
 
 _RELEASE_WITHOUT_QUOTA = "1.6.0"
-_CLI = (sys.executable, "-m", "trioetcd")
+CLI = (sys.executable, "-m", "trioetcd")
 _HOST = """
 import signal, sys
 from trioetcd.embed.blocking import embed
@@ -52,6 +52,7 @@ def _host() -> None:
             written = write(members[0], puts(b"jobs/", count()))
             report(f"Refused after {written:,} keys", members)
             assert written > 200_000
+            assert "compacted the oldest" not in members[0].log_path.read_text()
             restart(members)
             delete_all(members, written)
 
@@ -79,32 +80,36 @@ def _above_quota() -> None:
 
 def _standby() -> None:
     """A standby has all that its source has accepted, by replication and by a resync."""
-    with equal_members(2, 256 << 20, are_separate=True) as members, running(members[0]):
+    with equal_members(1, 256 << 20, separate=1) as members, running(members[0]):
         source, standby = members
-        _run("snapshot", "save", snapshot := str(source.directory / "source.snap"), "--endpoints", source.client_url)
-        own = [flag for flag in standby.command if flag.startswith(("--data-dir", "--name", "--initial-"))]
-        _run("standby", "init", snapshot, *own)
+        init_standby(source, standby)
         with running(standby):
-            with _replicating(source, standby):
+            with replicating(source, standby):
                 written = write(source, puts(b"jobs/", count()))
             report(f"The standby has the {written:,} keys that filled its source", members)
             for put in puts(b"jobs/", range(2)):
                 call(source, "/v3/kv/deleterange", {"key": put["request_put"]["key"]}, seconds_max=SECONDS_MAX)
             call(source, "/v3/kv/compaction", {"revision": revision_of(source)}, seconds_max=SECONDS_MAX)
-            with _replicating(source, standby):
+            with replicating(source, standby):
                 pass
             report("It has resynced", members)
-            with _replicating(source, standby):
+            with replicating(source, standby):
                 delete_all([source], written - 2)
-            _run("standby", "promote", "--fence-source", *_endpoints(source, standby))
+            run_cli("standby", "promote", "--fence-source", *_endpoints(source, standby))
             wait_readable([standby])
             assert attempt(standby, "/v3/kv/put", {"key": "YQ=="})
             assert not status(standby).get("errors")
             report("It has copied the deletion, and takes writes after its promotion", members)
 
 
+def init_standby(source: Server, standby: Server) -> None:
+    run_cli("snapshot", "save", snapshot := str(source.directory / "source.snap"), "--endpoints", source.client_url)
+    own = [flag for flag in standby.command if flag.startswith(("--data-dir", "--name", "--initial-"))]
+    run_cli("standby", "init", snapshot, *own)
+
+
 @contextmanager
-def _replicating(source: Server, standby: Server) -> Iterator[None]:
+def replicating(source: Server, standby: Server) -> Iterator[None]:
     """Run a replicator during the block, and then until the standby has caught up."""
 
     def has_caught_up() -> bool | None:
@@ -112,7 +117,7 @@ def _replicating(source: Server, standby: Server) -> Iterator[None]:
         revision = call(standby, "/v3/maintenance/status", {}, seconds_max=SECONDS_MAX)["header"]["revision"]
         return int(revision) == revision_of(source) or None
 
-    with subprocess.Popen([*_CLI, "standby", "follow", *_endpoints(source, standby)]) as replicator:
+    with subprocess.Popen([*CLI, "standby", "follow", *_endpoints(source, standby)]) as replicator:
         try:
             yield
             wait_for(has_caught_up, "the standby to catch up", seconds_max=2 * SECONDS_MAX, every=1)
@@ -124,8 +129,8 @@ def _endpoints(source: Server, standby: Server) -> list[str]:
     return ["--endpoints", standby.client_url, "--source-endpoints", source.client_url]
 
 
-def _run(*words: str) -> None:
-    subprocess.run([*_CLI, *words], stdout=subprocess.DEVNULL, timeout=SECONDS_MAX, check=True)
+def run_cli(*words: str) -> None:
+    subprocess.run([*CLI, *words], stdout=subprocess.DEVNULL, timeout=SECONDS_MAX, check=True)
 
 
 CASES: dict[str, Callable[[], None]] = {

@@ -10,27 +10,54 @@ Watchers and open streams last, unlike the contents of a buffer, so they have a 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-UPLOADS_DIVISOR: Final = 4
 _URGENT_FACTOR: Final = 1.25
 _URGENT_BYTES: Final = 2 << 20
 _SMALL_UPLOAD_BYTES: Final = 64 << 10
+
+
+class Divisors:
+    """Each buffer's share of `BufferMemory.size_bytes`. docs/BUFFERS.md describes the buffers."""
+
+    # Writes, in the order in which they pass:
+    UPLOADS: Final = 4
+    RATE_LIMITED_CALLS: Final = 4
+    DELAYED_REFUSALS: Final = 8
+    WAITING_WRITES: Final = 6
+    PROPOSED_WRITES: Final = 16
+    FORWARDED_WRITES: Final = 2
+    UNACKNOWLEDGED_ENTRIES: Final = 4
+    EXCESS_ENTRIES: Final = 8  # applied, and above the log's budget until a snapshot is on disk
+    UNWRITTEN_CHANGES: Final = 16
+    DELETION_PART: Final = 4  # changes that join a large deletion's next part, which makes three more copies of them
+    # Responses:
+    ENCODED_RESPONSES: Final = 3
+    UNREAD_RESPONSES: Final = 4
+    ALL_UNREAD_RESPONSES: Final = 2
+    POSTPONED_CALLS: Final = 2
+    ALL_WATCH_EVENTS: Final = 4
+    V2_EVENTS: Final = 4
+    # Shares of `kept_bytes_max` instead:
+    TOKENS: Final = 2
+    ACCOUNTS: Final = 4
 
 
 class BufferMemory:
     """Without a memory limit, every buffer has its fixed limit.
 
     Attributes:
-        size_bytes: the memory for buffers. `node.space.memory_quota` sets it, and `kept_bytes_max`.
+        size_bytes: the memory for buffers. `node.space.memory_quota` sets it, `kept_bytes_max` and `free_bytes`.
+        free_bytes: measures how much the process may still grow.
         kept_bytes: an estimate for the watchers and open streams, which their owners update.
         refusals: how many of those did not fit.
     """
 
     def __init__(self, *, request_bytes_max: int = 0) -> None:
         self.size_bytes = self.kept_bytes_max = math.inf
+        self.free_bytes: Callable[[], float] = lambda: math.inf
         self.kept_bytes = self.refusals = 0
         self._fitted_bytes = self._upload_bytes = 0
         self._upload_bytes_min = 4 * request_bytes_max  # a connection gets half, and base64 adds a third
@@ -68,5 +95,5 @@ class BufferMemory:
 
         It may hold as much as is free, so that a stalled connection does not lock the others out.
         """
-        bytes_max = max(self.size_bytes / UPLOADS_DIVISOR, self._upload_bytes_min)
+        bytes_max = max(self.size_bytes / Divisors.UPLOADS, self._upload_bytes_min)
         return own_bytes <= max(bytes_max - self._upload_bytes, _SMALL_UPLOAD_BYTES)

@@ -16,14 +16,13 @@ from trioetcd.net.http2 import HeaderBlockCache
 from trioetcd.net.http2.frames import STREAM_MAX
 from trioetcd.node.calls import CallContext
 from trioetcd.scheduling import routine
-from trioetcd.util.buffer_memory import BufferMemory
+from trioetcd.util.buffer_memory import BufferMemory, Divisors
 
 _TICK_SECONDS: Final = 0.25
 _TICKS_PER_ITERATION: Final = 100
 """Connections checked per event loop iteration (about 0.1 ms of work)."""
 ALL_UNREAD_BYTES_MAX: Final = 1 << 30
 """The limit on unread output across all clients. It is checked once per tick, so it can be exceeded briefly."""
-ALL_UNREAD_DIVISOR: Final = 2
 
 
 class GrpcServer:
@@ -81,7 +80,9 @@ class GrpcServer:
         """This has its own frame, because a loop variable of `run` would keep a closed connection alive."""
         sessions = self._sessions
         unread_bytes = sum(one.backpressure.unread_bytes for one in sessions.busy)
-        sessions.is_memory_short = unread_bytes > sessions.buffers.limit(ALL_UNREAD_BYTES_MAX, ALL_UNREAD_DIVISOR)
+        sessions.is_memory_short = unread_bytes > sessions.buffers.limit(
+            ALL_UNREAD_BYTES_MAX, Divisors.ALL_UNREAD_RESPONSES
+        )
         for number, session in enumerate(sessions.due(trio.current_time()), start=1):
             if session in sessions:  # it may have closed during a checkpoint
                 session.tick(trio.current_time())

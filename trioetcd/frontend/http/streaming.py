@@ -173,7 +173,8 @@ class JsonWire:
             raise JsonError(str(error)) from error
         self._calls.received_bytes += len(data)
         self.client.received_bytes += len(data)
-        requests = await decode_soon(self._decoder.feed_in_slices(data)) if data else self._decoder.finish()
+        decoder = self._decoder
+        requests = await decode_soon(decoder.feed_in_slices(data), self.client) if data else decoder.finish()
         if self._decoder.error is not None:  # invalid data followed these requests
             self._requests_ended = True
         if not data:

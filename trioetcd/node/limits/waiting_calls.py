@@ -29,12 +29,11 @@ import trio
 
 from trioetcd.scheduling.fairness.flows import BUDGET, CALL_COST, Client, Flow
 from trioetcd.scheduling.waiters import Parked
-from trioetcd.util.buffer_memory import BufferMemory
+from trioetcd.util.buffer_memory import BufferMemory, Divisors
 
 CLIENT_BYTES_MAX: Final = 32 << 20
 MEMBER_BYTES_MAX: Final = 128 << 20
 """A client is admitted only while it holds less than is free, so a few floods do not lock the others out."""
-MEMBER_DIVISOR: Final = 4
 
 _SLEEP_SECONDS_MIN: Final = 0.001  # a shorter sleep could be lost in rounding
 _SLEEP_SECONDS_MAX: Final = 0.5  # a change of the limits is noticed within this time
@@ -151,7 +150,7 @@ class WaitingCalls:
         is_release = call.claim_release()
         if (lane is None or not lane.writes) if is_release else (line is None and not _take_turn(client, now)):
             return None
-        free_bytes = self._buffers.limit(MEMBER_BYTES_MAX, MEMBER_DIVISOR) - self._size_bytes
+        free_bytes = self._buffers.limit(MEMBER_BYTES_MAX, Divisors.RATE_LIMITED_CALLS) - self._size_bytes
         is_full = (0 if line is None else line.size_bytes) >= min(CLIENT_BYTES_MAX, free_bytes)
         if is_full and not is_release:
             raise QueueFull

@@ -42,7 +42,7 @@ class Client:
     """A user or an IP address. Its counts are totals since it entered the table (`clients.py`)."""
 
     def __init__(self, name: str, *, is_user: bool = False, buffers: BufferMemory | None = None) -> None:
-        self._buffers = buffers or BufferMemory()
+        self.buffers = buffers or BufferMemory()
         self.name: Final = name
         self.is_user: Final = is_user
         self.spent = 0  # above the budget in debt, and below zero with credit; reduced only by `Turns`
@@ -68,16 +68,16 @@ class Client:
     @contextmanager
     def streaming(self, stream: OpenStream) -> Iterator[None]:
         """During the block, end the stream if this client is blocked. It ends immediately if memory is short."""
-        fits = self._buffers.admits_kept(is_urgent=stream.is_urgent)
+        fits = self.buffers.admits_kept(is_urgent=stream.is_urgent)
         self.streams[stream] = None
-        self._buffers.kept_bytes += STREAM_BYTES + stream.size_bytes
+        self.buffers.kept_bytes += STREAM_BYTES + stream.size_bytes
         try:
             if self.is_blocked or not fits:
                 stream.end()
             yield
         finally:
             del self.streams[stream]
-            self._buffers.kept_bytes -= STREAM_BYTES + stream.size_bytes
+            self.buffers.kept_bytes -= STREAM_BYTES + stream.size_bytes
 
 
 class Scheduler(Protocol):

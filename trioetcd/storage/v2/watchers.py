@@ -18,7 +18,6 @@ WAITING_EVENTS_MAX: Final = 10_000
 """A stream is closed beyond this many unread events. etcd allows 100, but does not apply requests in batches."""
 WAITING_BYTES_MAX: Final = 64 << 20
 """A stream is also closed beyond this size of unread events."""
-WAITING_DIVISOR: Final = 4
 
 
 class Watcher:
