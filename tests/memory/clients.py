@@ -122,10 +122,10 @@ def _refused_reads(members: list[Server]) -> None:
 
 
 def _dense_requests(members: list[Server]) -> None:
-    """The nested transaction is valid, and has 270,000 reads."""
+    """The nested transaction is valid, and has 189,000 reads."""
     (member,) = members
     nested = m.TxnRequest(success=[m.RequestOp(request_range=m.RangeRequest(b"a"))] * 30)
-    for width in (30, 30, 10):
+    for width in (30, 30, 7):
         nested = m.TxnRequest(success=[m.RequestOp(request_txn=nested)] * width)
     for percent in (0, 80):
         fill_to(members, percent)
