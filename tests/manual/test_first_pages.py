@@ -77,8 +77,8 @@ def check_http_keys(page: Page, *, others: list[tuple[bytes, bytes]]) -> None:
     assert pairs(one["kvs"]) == pairs(prefix["kvs"]) == [BLUE]
     assert pairs(everything["kvs"]) == sorted([BLUE, (b"hosts/7", b""), *others])
     assert everything["kvs"][-1]["lease"] == renewal["result"]["ID"]
-    (ignored,) = responses(page, """curl -s $API/kv/range -d '{"key": "'$(b64 app/)'", "prefix": true}'""")
-    assert list(ignored) == ["header"]
+    (refused,) = responses(page, """curl -s $API/kv/range -d '{"key": "'$(b64 app/)'", "prefix": true}'""")
+    assert "set range_end" in refused["message"]
 
 
 def check_http_transaction_and_watch(page: Page) -> None:
