@@ -57,7 +57,7 @@ async def test_a_listing_in_parts_repeats_no_folder(autojump_clock, monkeypatch)
     monkeypatch.setattr(folders, "_PAGE_KEYS_MIN", 1)
     monkeypatch.setattr(folders, "_PAGE_KEYS_MAX", 1)
     monkeypatch.setattr("trioetcd.client.operations.paging._COUNTED_MAX", 1)
-    keys = [b"a%c" % number for number in range(35, 47)] + [b"a/%c" % number for number in range(256)] + [b"b"]
+    keys = [b"a.%c" % number for number in range(232, 256)] + [b"a/%c" % number for number in range(256)] + [b"b"]
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         for batch in batches(keys):
             await client.txn(success=batch)
