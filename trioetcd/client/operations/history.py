@@ -101,7 +101,8 @@ class History:
                 if self._request.start_revision or not is_cut:
                     raise
                 self._next_revision = self.compact_revision = error.revision
-                self.revision = max(self.revision, error.revision)
+                if error.revision > self.revision:  # read it again: an oversized revision is reported as the next one
+                    self.revision = 0
                 await self._disconnect()
 
     async def aclose(self) -> None:
