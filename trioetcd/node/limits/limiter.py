@@ -40,6 +40,7 @@ from trioetcd.scheduling.fairness.flows import OWN, Client, Flow
 from trioetcd.scheduling.fairness.limits import Allowance
 from trioetcd.storage.growth import count_operations
 from trioetcd.storage.mvcc.txn import is_read_only
+from trioetcd.util.buffer_memory import Divisors
 
 LOGIN: Final = "Authenticate"
 _RENEWAL: Final = "LeaseKeepAlive"
@@ -49,7 +50,6 @@ PAUSE_SECONDS: Final = 0.5
 """The delay of a repeated refusal, unless that is more than half of the call's time."""
 PAUSED_BYTES_MAX: Final = 32 << 20
 """Further refusals are immediate while the delayed calls hold this much."""
-PAUSED_DIVISOR: Final = 8
 _CALL_BYTES: Final = 8192  # for the task and its frames
 _OPERATION_BYTES: Final = 256  # for a decoded operation of a transaction
 _WRITES: Final = frozenset(
@@ -179,7 +179,7 @@ class Limiter(CallLimiter):
 
     @property
     def _may_pause(self) -> bool:
-        return self._paused_bytes < self.clients.buffers.limit(PAUSED_BYTES_MAX, PAUSED_DIVISOR)
+        return self._paused_bytes < self.clients.buffers.limit(PAUSED_BYTES_MAX, Divisors.DELAYED_REFUSALS)
 
     async def _pause(self, size_bytes: int) -> None:
         if not self._may_pause:
