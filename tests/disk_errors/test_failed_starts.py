@@ -179,6 +179,25 @@ def test_a_conversion(root: Path, prepare, number: int) -> None:
     check_each_fault(root, number, check)
 
 
+@pytest.mark.slow
+@each_error
+def test_a_pending_restore(root: Path, number: int) -> None:
+    serve(root, write_keys)
+    data, snapshot = str(root / "data"), str(root / "saved.snap")
+    assert CliRunner().invoke(main, ["utl", "export", data, snapshot]).exit_code == 0
+    serve(root, lambda client: client.put("later", "lost"))
+    assert CliRunner().invoke(main, ["restore", snapshot, "--data-dir", data]).exit_code == 0
+
+    def check(fault: Fault) -> None:
+        with fault.armed():
+            refusal = convert(root)
+        assert refusal is None or is_explained(refusal, fault), refusal
+        assert (outcome := serve(root)) == State(KEYS), outcome
+        assert [one.name for one in root.glob("data/before-restore*")] == ["before-restore"]
+
+    check_each_fault(root, number, check)
+
+
 def test_a_database_of_another_user_is_not_reported_as_missing(root: Path) -> None:
     restart(root)
     with denied(Layout(root / "data").database):

@@ -77,6 +77,7 @@ class Run:
         self._copies: list[Copy] = []  # disks only since the last disaster, because a force would repeat revisions
         self._caches = [Cache(offset) for offset in (0, 0, 1, 1)]
         self._replicator: trio.CancelScope | None = None
+        self._has_diverged = False  # the standby stores that, even if a later restore brings its writes back
 
     @property
     def _revision(self) -> int:
@@ -195,8 +196,9 @@ class Run:
                 try:
                     await self._pair.follow()
                 except Diverged:
-                    if not self._has_standby_lost_writes:
+                    if not (self._has_standby_lost_writes or self._has_diverged):
                         raise
+                    self._has_diverged = True
 
         if self._replicator is None:
             self._replicator = trio.CancelScope()
@@ -210,12 +212,13 @@ class Run:
         return machine_of(self._pair.standby).store.revision in self._lost
 
     async def _repair_standby(self) -> None:
-        if self._has_standby_lost_writes:
+        if self._has_standby_lost_writes or self._has_diverged:
             if self._replicator is not None:
                 await self._toggle_replicator()
             with pytest.raises(Diverged, match="--discard-local-data"):
                 await self._pair.rejoin()
             await self._pair.rejoin(may_discard=True)
+            self._has_diverged = False
             self.reached["standby discarded"] += 1
         elif self._revision - machine_of(self._pair.standby).store.revision >= GAP:
             self.reached["standby crossed a gap"] += 1

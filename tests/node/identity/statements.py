@@ -64,6 +64,7 @@ class Side(NamedTuple):
             directory_id=1 if self.wrong_disk else 1000 * disks + ord(address),
             peer_urls=urls(address),
             advertised_urls=urls(self.runs_at or address),
+            flagged_urls=tuple(urls(one)[0] for one in "abc" if one != (self.runs_at or address)),
             members=tuple(
                 Member(member_id(one, self.token), one, urls(one), ("client",) * (one in recorded))
                 for one in self.members
@@ -110,6 +111,7 @@ SIDES = {
     "restored pair": Side(5, running="ab", begins_with=Cause.RESTORE),
     "restored with a token": Side(31, token="restored", begins_with=Cause.RESTORE),
     "restored alone at c": Side(32, members="c", running="c", begins_with=Cause.RESTORE),
+    "restored alone at a": Side(7, members="a", running="a", begins_with=Cause.RESTORE),
     "restored without flags": Side(33, members="e", running="e", begins_with=Cause.RESTORE, runs_at="c"),
     "restored without flags, unelected": Side(0, "e", "e", begins_with=Cause.RESTORE, disks=33, runs_at="c"),
     "forced at a": Side(40, "a", "a", founders="abc", begins_with=Cause.FORCE, disks=10, evicted="bc"),
