@@ -42,3 +42,32 @@ def test_a_member_that_cannot_lock_its_memory_starts_without_the_flag(tmp_path: 
     member.command = member.command[:-1]
     with running(member):
         pass
+
+
+MAPPING_PROGRAM = """
+import mmap, sys, trio, trio.testing
+from pathlib import Path
+from trioetcd.cli.process import memory_lock
+def locked_mib():
+    return int(Path("/proc/self/status").read_text().partition("VmLck:")[2].split()[0]) >> 10
+async def main():
+    memory_lock.lock_memory()
+    before = locked_mib()
+    with open(sys.argv[1], "w+b") as file:
+        file.truncate(1 << 30)
+        table, heap = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ), bytes(100 << 20)
+    with trio.move_on_after(6):
+        await memory_lock.lock_new_memory()
+    print(locked_mib() - before)
+trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="locking pages on first use is a feature of Linux")
+def test_new_memory_is_locked_but_mapped_tables_are_not(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", MAPPING_PROGRAM, str(tmp_path / "table")]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if "ulimit -l unlimited" in done.stderr:
+        pytest.skip("this user may not lock enough memory")
+    assert 100 <= int(done.stdout) < 1024, done.stderr

@@ -61,7 +61,7 @@ async def _serve(everyone: list[Server], seconds: float) -> None:
         async with connect(members[number % 3].client_url, timeout=SECONDS_MAX) as client, client.lease(12) as lease:
             await client.put(f"/sessions/{number}", "", lease=lease.id)
             await take_locks(client, number)
-            assert await client.get(f"/sessions/{number}") is not None, "a session was lost"
+            assert (await client.get(f"/sessions/{number}")).kvs, "a session was lost"
 
     async with trio.open_nursery() as nursery:
         for number in range(_LOCKERS):

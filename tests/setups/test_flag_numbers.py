@@ -32,6 +32,7 @@ ROWS = {
     "max-request-bytes": "--+-",  # with 0 or the largest, etcd starts and serves nothing
     "quota-backend-bytes": "+++-",
     "memory-budget-bytes": "--+-",  # not in etcd
+    "memory-limit-bytes": "+-+-",  # not in etcd
     "max-concurrent-streams": "+---",
     "max-learners": "+-+-",
     "auth-token-ttl": "+-+-",

@@ -44,3 +44,14 @@ def test_a_database_opens_even_if_chmod_fails(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr(Path, "chmod", failing(number))
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:
         assert engine.get(b"key") is None
+
+
+def test_the_written_size_is_found_if_the_end_of_a_file_counts_as_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Older releases of gVisor do that."""
+    offsets = iter([0, 4, 4, 4])
+    with closing(OsFileSystem().create(tmp_path / "file")) as file, monkeypatch.context() as patch:
+        file.write(0, b"data")
+        patch.setattr(os, "lseek", lambda *_: next(offsets))
+        assert file.written_size() == 4
