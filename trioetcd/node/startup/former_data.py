@@ -15,7 +15,7 @@ from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.marks import read_directory_id
 from trioetcd.raft.types import Entry, EntryType, HardState
 from trioetcd.storage.disk.filesystem import FileSystem
-from trioetcd.storage.engine import EngineDamage, Reader
+from trioetcd.storage.engine import Engine, EngineDamage
 from trioetcd.storage.engine.closed_copy import open_copy
 from trioetcd.storage.internal_ops import RevisionsSkipped
 from trioetcd.storage.machine import AppliedPosition, load_position
@@ -40,7 +40,7 @@ class FormerData(NamedTuple):
 
 
 class _Database(NamedTuple):
-    engine: Reader
+    engine: Engine
     applied: AppliedPosition
 
 
@@ -55,7 +55,7 @@ def read_former_data(layout: Layout, filesystem: FileSystem, log: Logger) -> For
     return FormerData()
 
 
-def read_open_data(engine: Reader, layout: Layout, filesystem: FileSystem) -> FormerData:
+def read_open_data(engine: Engine, layout: Layout, filesystem: FileSystem) -> FormerData:
     """Like `read_former_data`, for an open database. Raises errors for damage too."""
     applied = load_position(engine)
     wal = SalvagedLog(filesystem, layout.wal, after=applied.index)
@@ -67,7 +67,7 @@ def read_open_data(engine: Reader, layout: Layout, filesystem: FileSystem) -> Fo
     return FormerData(end.members, own, max(floor_above(revision), end.lineage.floor))
 
 
-def _stored_revision(engine: Reader) -> int:
+def _stored_revision(engine: Engine) -> int:
     def is_unused(revision: int) -> bool:
         return next(engine.range(record_key(revision << MAIN_SHIFT), prefix_end(REVISION_PREFIX)), None) is None
 
