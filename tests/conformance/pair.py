@@ -27,8 +27,8 @@ def requested_flags() -> list[str]:
 
 
 def subject_flags() -> list[str]:
-    """Return the flags that give trioetcd etcd's defaults: alarms last until disarmed, and any origin is allowed."""
-    return ["--quota-alarm-auto-disarm=false", "--cors=*", *requested_flags()]
+    """Return the flags that give trioetcd etcd's defaults: history and alarms stay, and any origin is allowed."""
+    return ["--compact-when-full=false", "--quota-alarm-auto-disarm=false", "--cors=*", *requested_flags()]
 
 
 MEMBERS = Call("/v3/cluster/member/list", {}, hide=("ID",), unordered=("members",))

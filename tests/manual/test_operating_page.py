@@ -148,7 +148,8 @@ def fill(server: Server) -> int:
 
 
 def test_a_database_over_quota_accepts_writes_after_the_documented_recovery(page: Page, first: Server) -> None:
-    page.start(f"{alone(page).strip()} --quota-backend-bytes 16000000 --quota-alarm-auto-disarm=false")
+    flags = "--quota-backend-bytes 16000000 --quota-alarm-auto-disarm=false --compact-when-full=false"
+    page.start(f"{alone(page).strip()} {flags}")
     page.wait_serving(alone(page))
     last = fill(first)
     (way_back,) = page.blocks("When the database is full", of="SPACE.md")

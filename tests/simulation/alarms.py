@@ -94,9 +94,10 @@ class Alarms:
             ),
             "the last compaction to finish",
         )
-        while machine.used_bytes < TIGHT_QUOTA_BYTES and not self._config.auto_compaction and await call(put, route):
+        keeps_history = not (self._config.auto_compaction or self._config.compact_when_full)
+        while machine.used_bytes < TIGHT_QUOTA_BYTES and keeps_history and await call(put, route):
             put = m.PutRequest(key=put.key, ignore_value=True)
-        if machine.used_bytes >= TIGHT_QUOTA_BYTES and not self._config.auto_compaction:
+        if machine.used_bytes >= TIGHT_QUOTA_BYTES and keeps_history:
             seconds = 2 * self._health.bound_seconds + 1
             await self._cluster.wait_for(lambda: model.has_alarm(NOSPACE), "NOSPACE", timeout_seconds=seconds)
             route = self._clients.voter_route()
