@@ -100,7 +100,7 @@ ON_PURPOSE: dict[str, str] = {
         "another watch.",
     ),
     "a watch continues after its permission is revoked": (
-        "The stream ends with UNAVAILABLE. etcd keeps delivering keys that the user may no longer read."
+        "The watch is canceled. etcd keeps delivering keys that the user may no longer read."
     ),
     "a token issued in the future": (
         "A token with an issue time in the future is accepted, as in etcd 3.7, so that it works on a member whose "

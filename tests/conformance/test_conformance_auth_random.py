@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from tests.conformance.auth_steps import auth, by, grant, login, revoke
 from tests.conformance.cases import Call, Case, Step, case, delete, get, op_delete, op_get, op_put, put, txn
 from tests.conformance.pair import running_pair
+from tests.harness.password_hashes import salted_hash
 from tests.harness.servers import etcd_binary
 
 pytestmark = [
@@ -38,6 +40,11 @@ class Generator:
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
+        self._salts = itertools.count()
+
+    def _new_hash(self, password: str) -> str:
+        """Unlike etcd, trioetcd would ignore the current password."""
+        return salted_hash(password, next(self._salts))
 
     def steps(self, count: int) -> tuple[Step, ...]:
         return tuple(self._step() for _ in range(count))
@@ -60,7 +67,7 @@ class Generator:
             lambda: auth("user/add", name=pick(USERS), password=pick(("one", "two"))),
             lambda: auth("user/add", name=pick(USERS), password="one"),
             lambda: auth("user/delete", name=pick(USERS)) if self._random.random() < 0.3 else auth("user/list"),
-            lambda: auth("user/changepw", name=pick(USERS), password=pick(("one", "one", "two"))),
+            lambda: auth("user/changepw", name=pick(USERS), hashedPassword=self._new_hash(pick(("one", "one", "two")))),
             lambda: auth("user/grant", user=user, role=role),
             lambda: auth("user/grant", user=pick(USERS), role=pick(ROLES)),
             lambda: auth("user/revoke", name=user, role=role),

@@ -8,6 +8,7 @@ from random import Random
 
 import trio
 
+from tests.harness.password_hashes import salted_hash
 from tests.simulation.clients import PASSWORD, TIMEOUT_SECONDS, Clients, Route
 from tests.simulation.direct import renew_together
 from tests.simulation.model import GUEST, Model
@@ -155,9 +156,13 @@ class Permissions:
             if not await self._clients.expect_refusal(request, ErrorKind.INVALID_AUTH_TOKEN, route, token=login.token):
                 return
 
+    def _new_hash(self) -> m.AuthUserChangePasswordRequest:
+        """Log the guest out, but let it log in again."""
+        return m.AuthUserChangePasswordRequest(name=GUEST, hashedPassword=salted_hash(PASSWORD, next(self._numbers)))
+
     async def _change_password(self) -> None:
         login = await self._clients.call(m.AuthenticateRequest(name=GUEST, password=PASSWORD))
-        if login and await self._clients.call(m.AuthUserChangePasswordRequest(name=GUEST, password=PASSWORD)):
+        if login and await self._clients.call(self._new_hash()):
             await self._expect_invalid(login)
 
     async def _race_password_change(self) -> None:
@@ -195,7 +200,7 @@ class Permissions:
 
         async def change() -> None:
             await trio.sleep(0.01)
-            if login and await call(m.AuthUserChangePasswordRequest(name=GUEST, password=PASSWORD)):
+            if login and await call(self._new_hash()):
                 changed.set()
 
         async with trio.open_nursery() as nursery:
