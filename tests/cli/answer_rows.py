@@ -30,7 +30,7 @@ from trioetcd.tools.backup.verification import Verification
 from trioetcd.util.error_groups import first_error
 
 WITHOUT_REQUESTS = {
-    *("version", "options", "completion", "config show", "recover", "snapshot status", "snapshot restore"),
+    *("version", "options", "completion", "config show", "recover", "restore", "snapshot status", "snapshot restore"),
     *("backup list", "backup log", "backup verify", "backup restore", "standby init"),
     *("serve", "cluster"),  # they run members, whose peer requests the simulator disturbs
     *("gateway start", "grpc-proxy start"),  # they pass on their clients' requests, and the answers to those
@@ -77,6 +77,9 @@ _LEASED = '{"lease": "1f", "ttl": 600}\n{"key": "k", "value": "v", "lease": "1f"
 simple("get", "k", "^k\nv\n$", before=_KEY)
 simple("ls", "", "k", before=_KEY)
 simple("history", "k", "^2\tPUT\tk\tv\n3\tDELETE\tk\n$", before=[*_KEY, "del k", "put other v"])
+_DELETED = ["put k v --ttl 600", "put l w", "del k --from-key", "put l later"]
+simple("history --deletions", "k --prefix", "^4\t1 key\tk\n$", before=_DELETED)
+write("undo", "4", "put back 1 key\n1 key already", before=_DELETED, after=("get k m", "^k\nv\nl\nlater\n$"))
 simple("du", "", "1 +all", before=_KEY)
 write("put", "k v", "OK", after=("get k", "k\nv"))
 write("put --ttl", "600 k v", "OK", after=("export", '"ttl": 600}\n{"key": "k"'))

@@ -109,15 +109,15 @@ def test_ctrl_c_that_arrives_with_a_response_stops_an_import_before_it_waits_for
     script = """
 import signal, sys, trio
 from trioetcd.cli import main
-from trioetcd.cli.ctl import export_import
+from trioetcd.cli.ctl import key_writer
 
-async def interrupted(*arguments, put_all=export_import._put_all):
+async def interrupted(*arguments, put_all=key_writer.write_in_parts):
     await put_all(*arguments)
     signal.raise_signal(signal.SIGINT)
     for _ in range(5):  # Trio gets the signal when the response has already woken the command
         await trio.lowlevel.cancel_shielded_checkpoint()
 
-export_import._put_all = interrupted
+key_writer.write_in_parts = interrupted
 main(sys.argv[1:])
 """
     process = python(server, "-c", script, "import")

@@ -16,6 +16,8 @@ from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, read_line
+from trioetcd.cli.ctl.key_reports import Tally
+from trioetcd.cli.ctl.key_writer import KeyWriter
 from trioetcd.client import EtcdError
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
@@ -32,10 +34,10 @@ async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump
             {"lease": lease, "ttl": 60},
             *({"key": f"{lease}/{one}", "value": "", "lease": lease} for one in "xy"),
         ]
-    exported, count = [], export_import._Count("copied")
+    exported, count = [], Tally("copied")
     async with distant_cluster(3, 0.05) as cluster:
         with trio.fail_after(3):
-            await export_import._import(cluster.client, (read_line(json.dumps(line)) for line in lines), count)
+            await KeyWriter(cluster.client).write(read_line(json.dumps(line)) for line in lines)
         with trio.fail_after(3):
             await export_import._export(cluster.client, b"", exported.append, count)
     assert [json.loads(line) for line in exported] == lines
@@ -68,7 +70,7 @@ async def test_a_lease_that_expires_during_a_long_import_is_granted_again(autoju
 
     lines = [LeaseLine(7, 5), *(KeyLine(b"%d" % one, b"", 0) for one in range(150)), KeyLine(b"last", b"", 7)]
     async with MemoryCluster(1) as cluster:
-        await export_import._import(Slow(), lines, export_import._Count("imported"))
+        await KeyWriter(Slow()).write(lines)
         assert (await cluster.client.get("149")).count == 1
 
 
@@ -91,7 +93,7 @@ async def test_only_missing_keeps_a_key_that_is_created_just_before_its_transact
     lines = [LeaseLine(7, 60), *(KeyLine(b"%d" % one, b"old", 7 * (one == 9)) for one in range(10))]
     async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:
         client = cluster.client
-        await export_import._import_counted(Racing(), lines, only_missing=True)
+        await KeyWriter(Racing(), only_missing=True).write(lines)
         assert [pair.value async for pair in client.scan("", prefix=True)] == [b"old"] * 3 + [b"later"] + [b"old"] * 6
     assert capsys.readouterr().err == (
         "imported 9 keys\n1 key already existed, and was left unchanged\n"
@@ -119,7 +121,7 @@ async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(au
             await client.call(m.LeaseGrantRequest(ID=lease, TTL=60))
         for key in ("expired", "freed", "moved"):
             await client.put(key, "old", lease=1)
-        await export_import._export(Renewing(), b"", exported.append, export_import._Count("exported"))
+        await export_import._export(Renewing(), b"", exported.append, Tally("exported"))
     assert [read_line(line.decode()) for line in exported] == [
         KeyLine(b"freed", b"new", 0),
         LeaseLine(2, 60),
@@ -186,9 +188,9 @@ def test_commands_accept_a_negative_lease_id_as_they_print_it():
 async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: MockClock, tmp_path: Path):
     """A member refuses the calls that it cannot start within five seconds, so not all of a batch fit."""
     lines = [line for one in range(1, 31) for line in (LeaseLine(one, 600), KeyLine(b"%02d" % one, b"", one))]
-    exported, count = [], export_import._Count("copied")
+    exported, count = [], Tally("copied")
     async with limited(tmp_path, "default: {calls-per-second: 2}") as world:
-        await export_import._import(world.cluster.client, lines, count)
+        await KeyWriter(world.cluster.client).write(lines)
         await export_import._export(world.cluster.client, b"", exported.append, count)
     assert [read_line(line) for line in exported] == lines
 
@@ -196,4 +198,4 @@ async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: Moc
 async def test_a_blocked_import_fails(autojump_clock: MockClock, tmp_path: Path):
     async with limited(tmp_path, "default: {blocked: true}") as world:
         with pytest.raises(EtcdError, match="too many requests"):
-            await export_import._import(world.cluster.client, [LeaseLine(1, 600)], export_import._Count("imported"))
+            await KeyWriter(world.cluster.client).write([LeaseLine(1, 600)])

@@ -16,6 +16,8 @@ from trioetcd.cli.backup import prefix
 from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, read_line
+from trioetcd.cli.ctl.key_reports import Tally
+from trioetcd.cli.ctl.key_writer import KeyWriter
 from trioetcd.client import PermissionDenied, put_op
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
@@ -27,7 +29,7 @@ COMMANDS = pytest.mark.parametrize("command", ["import", "import --only-missing"
 async def save(cluster, command):
     """Return a function that writes the current keys back."""
     client, lines = cluster.client, []
-    await export_import._export(client, b"", lines.append, export_import._Count("exported"))
+    await export_import._export(client, b"", lines.append, Tally("exported"))
     saved = SavedKeys(machine_of(cluster), b"", BytesIO())
 
     async def restore():
@@ -36,8 +38,8 @@ async def save(cluster, command):
             plan = await make_plan(client, saved, overwrites=True, keeps_ended_leases=False, show=show)
             await prefix._write(SimpleNamespace(client=client), saved, plan)
         else:
-            parsed = (read_line(line.decode()) for line in lines)
-            await export_import._import_counted(client, parsed, only_missing=command != "import")
+            writer = KeyWriter(client, only_missing=command != "import")
+            await writer.write(export_import._surveyed(writer, (read_line(line.decode()) for line in lines)))
 
     return restore
 
@@ -55,7 +57,7 @@ async def test_places_are_recognized_by_their_names_and_skipped(autojump_clock, 
         client = cluster.client
         for lease in (live, negative):
             await client.lease_grant(60, lease_id=lease)
-        await client.txn(success=[put_op(key, "owner", lease=lease) for key, lease in (places | others).items()])
+        await client.txn(success=[put_op(key, "host pid 1", lease=lease) for key, lease in (places | others).items()])
         restore = await save(cluster, command)
         await client.delete("", prefix=True)
         await restore()
@@ -120,7 +122,7 @@ async def test_an_import_that_fails_later_still_names_the_first_locks(autojump_c
     async with MemoryCluster(1) as cluster:
         await cluster.client.lease_grant(60, lease_id=7)
         with pytest.raises(Refusal, match="too large"):
-            await export_import._import_counted(cluster.client, lines, only_missing=False)
+            await KeyWriter(cluster.client, only_missing=False).write(lines)
     assert listed(capsys.readouterr().err) == [*(f"\\x1b{one:02}/7" for one in range(10)), "and 2 more"]
 
 
@@ -141,9 +143,7 @@ async def test_a_user_who_cannot_read_can_still_import(autojump_clock, capsys):
         async with open_client(cluster.network, endpoints, Random(0), credentials=("writer", "w")) as client:
             with pytest.raises(PermissionDenied):
                 await client.get("lock/7")
-            await export_import._import_counted(
-                client, [KeyLine(b"lock/7", b"", 7), KeyLine(b"k", b"", 7)], only_missing=False
-            )
+            await KeyWriter(client).write([KeyLine(b"lock/7", b"", 7), KeyLine(b"k", b"", 7)])
     assert listed(text := capsys.readouterr().err) == ["lock/7"]
     assert text.startswith("imported 1 key\n")
 
@@ -155,5 +155,5 @@ async def test_only_missing_names_the_kept_keys_whose_values_differ(autojump_clo
     async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:
         for key, (_, current) in values.items():
             await cluster.client.put(key, current)
-        await export_import._import_counted(cluster.client, lines, only_missing=True)
+        await KeyWriter(cluster.client, only_missing=True).write(lines)
     assert listed(capsys.readouterr().err) == ["emptied", "filled"]

@@ -18,6 +18,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import decode
 from trioetcd.cli import main
 from trioetcd.cli.ctl import export_import
+from trioetcd.cli.ctl.key_reports import Tally
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import Client
 from trioetcd.embed import embed
@@ -119,7 +120,7 @@ async def test_exported_keys_have_the_granted_ttl(autojump_clock: MockClock) -> 
     lines: list[bytes] = []
     async with MemoryCluster(1) as cluster:
         await grant_and_checkpoint(cluster, cluster.client, LEASE)
-        await export_import._export(cluster.client, b"", lines.append, export_import._Count("exported"))
+        await export_import._export(cluster.client, b"", lines.append, Tally("exported"))
     assert json.loads(lines[0]) == {"lease": f"{LEASE:016x}", "ttl": TTL}
 
 

@@ -158,6 +158,18 @@ def keys(cell: Cell) -> None:
     assert cell.run("history app/keys/b").endswith("\tDELETE\tapp/keys/b\n")
 
 
+@row("history --deletions, undo")
+def undo(cell: Cell) -> None:
+    cell.admin.put("app/undo/a", "leased", ttl=600)
+    cell.put("app/undo/b")
+    revision = cell.admin.delete("app/undo/", prefix=True).header.revision
+    cell.put("app/undo/b", "later")
+    assert cell.run("history --deletions app/undo/ --prefix") == f"{revision}\t2 keys\tapp/undo/a to app/undo/b\n"
+    cell.run(f"undo {revision} --prefix app/")
+    pairs = cell.admin.get("app/undo/", prefix=True).kvs
+    assert [(one.value, bool(one.lease)) for one in pairs] == [(b"leased", True), (b"later", False)]
+
+
 @row("watch")
 def watch(cell: Cell) -> None:
     watching = cell.start(f"watch app/watch --rev={cell.put('app/watch', 'first')}")
@@ -431,6 +443,25 @@ def snapshots(cell: Cell) -> None:
         with cell.other_cluster(cell.cluster.setup.alone(), create=create) as restored:
             assert restored.admin.get_value("app/snapshot") == b"saved"
         cell.not_run.remove(command)
+
+
+@row("restore", has_own_cluster=True)
+def pending_restore(cell: Cell) -> None:
+    cluster = cell.cluster
+    members = [*{one.name: one for one in (cluster.member, cluster.leader)}.values()]
+    cell.put("app/restore", "saved")
+    cell.as_root("snapshot", "save", "pending.snap")
+    cell.put("app/restore", "later")
+    for member in members:
+        member.process.stop().succeed()
+        assert "At its next start" in cell.run("restore pending.snap --data-dir", member.data_dir)
+    for member in members:
+        member.process = cluster.workshop.start("serve", *member.all_flags, cwd=cluster.folder)
+    for member in members:
+        member.process.expect("ready to serve client requests")
+    with cluster.client_of(cluster.leader) as client:
+        assert client.get_value("app/restore") == b"saved"
+        assert len(client.member_list().members) == len(members)
 
 
 @row("snapshot save --every")

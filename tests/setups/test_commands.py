@@ -26,7 +26,7 @@ _FOR_ROOT = ", ".join(
 )
 _FOR_USERS = ", ".join(
     [
-        *(command for name in ("keys", "leases", "locks", "load_tests") for command in ROWS[name].commands),
+        *(command for name in ("keys", "undo", "leases", "locks", "load_tests") for command in ROWS[name].commands),
         "watch, export, import, make-mirror, backup restore-prefix, endpoint health, endpoint status --cluster",
         "member list, top, top --clients, alarm list, auth status, auth enable",
     ]
@@ -58,7 +58,7 @@ REFUSALS: dict[str, dict[str, str]] = {
             "standby follow, standby status, standby unfence, standby promote, standby rejoin",
             "unknown service trioetcdpb.Standby",
         ),
-        "history": "is etcd's gRPC proxy",
+        **each("history, history --deletions, undo", "is etcd's gRPC proxy"),
         "member promote": "not implemented",
     },
 }

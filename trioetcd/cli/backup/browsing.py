@@ -113,7 +113,7 @@ def _time_or_age(context: click.Context, parameter: click.Parameter, text: str |
 @click.option("--prefix", is_flag=True, help="Show the keys that start with KEY.")
 @click.option("--since", callback=_time_or_age, help="Start at this RFC 3339 time, or this long ago, such as 90m.")
 @click.option("--until", callback=_time_or_age, help="End at this RFC 3339 time, or this long ago.")
-@click.option("--deletions", is_flag=True, help="Show only deletions.")
+@click.option("--deletions", is_flag=True, help="Show only deletions, except releases of locks taken in that time.")
 @_write_out_option
 @reads_backup()
 def log(archive: Archive, console: Console, *, key: str | None, global_write_out: str, **options: Any) -> None:

@@ -12,8 +12,6 @@ import json
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-import msgspec
-
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import lease_text, signed_lease_id
 from trioetcd.cli.ctl.output.terminal import escape_line
@@ -49,6 +47,8 @@ def lease_line(lease_id: int, ttl: int) -> str:
 
 
 def key_line(pair: m.KeyValue) -> str:
+    import msgspec  # noqa: PLC0415 # the commands that export nothing would start 6 ms later
+
     fields = bytes_field("key", pair.key) | bytes_field("value", pair.value)
     if pair.lease:
         fields["lease"] = lease_text(pair.lease)

@@ -17,13 +17,16 @@ class Progress:
     def __init__(self) -> None:
         self._is_terminal = sys.stderr.isatty()
         self._updated_at = trio.current_time()
+        self._width = 0
 
     def update(self, line: str) -> None:
         """Update the line, at most once per `_INTERVAL_SECONDS`."""
         if self._is_terminal and trio.current_time() - self._updated_at > _INTERVAL_SECONDS:
             self._updated_at = trio.current_time()
-            click.echo(f"\r{line} ", nl=False, err=True)
+            self._width = max(self._width, len(line) + 1)
+            click.echo(f"\r{line:{self._width}}", nl=False, err=True)
 
     def clear(self) -> None:
-        if self._is_terminal:
-            click.echo("\r" + " " * 40 + "\r", nl=False, err=True)
+        if self._width:
+            click.echo("\r" + " " * self._width + "\r", nl=False, err=True)
+            self._width = 0

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Literal, NamedTuple
 
+from trioetcd.client.batches import is_lock
 from trioetcd.storage.changes import Changes, Delete, Revision
 from trioetcd.tools.backup.archive import BackupError, WrongKey, format_time
 from trioetcd.tools.backup.generation import Archive, Generation
@@ -19,6 +20,7 @@ class Query(NamedTuple):
     since_ms: float = 0
     until_ms: float = inf
     is_deletions_only: bool = False
+    """This also omits the revisions that only released locks."""
 
     def matches(self, key: bytes) -> bool:
         return key.startswith(self.key) if self.is_prefix else key == self.key
@@ -53,16 +55,19 @@ def read_log(
     if not generations:
         raise BackupError(f"{archive.store.locate()} contains no backup")
     shown: dict[int, int] = {}  # by history; its generations overlap
+    locks: set[bytes] = set()
     for index, generation in enumerate(generations):
         manifest = generation.manifest
         if index and manifest.history == generation.number:
             _report_gap(generations[index - 1], generation, query, warn)
+            locks.clear()
         # Releases without summaries stopped a generation before they started the one after its successor.
         later = [] if manifest.has_summaries else generations[index + 2 : index + 3]
         for time_ms, revision in _revisions(generation, query, later[0].manifest.created_ms if later else inf, fail):
             if revision.number > shown.get(manifest.history, 0):
                 shown[manifest.history] = revision.number
-                yield from _entries(generation.number, time_ms, revision, query)
+                if not (query.is_deletions_only and _only_releases(revision, query, locks)):
+                    yield from _entries(generation.number, time_ms, revision, query)
 
 
 def _report_gap(earlier: Generation, later: Generation, query: Query, warn: Callable[[str], None]) -> None:
@@ -118,6 +123,23 @@ def _bounds(generation: Generation, stopped_ms: float) -> dict[int, tuple[float,
         else:  # the clock was set back
             bounds[number] = (0, inf)
     return dict(reversed(bounds.items()))
+
+
+def _only_releases(revision: Revision, query: Query, locks: set[bytes]) -> bool:
+    """Return whether the revision deletes no matching key except those in `locks`, and bring that set up to date.
+
+    A deletion records neither value nor lease, so a lock is recognized only if its creation has been read.
+    """
+    is_harmless = True
+    for op in revision.ops:
+        if isinstance(op, Delete):
+            is_harmless &= all(key in locks for key in op.keys if query.matches(key))
+            locks.difference_update(op.keys)
+        elif is_lock(op.key, op.value, op.lease):
+            locks.add(op.key)
+        else:
+            locks.discard(op.key)
+    return is_harmless
 
 
 def _entries(generation: int, time_ms: int, revision: Revision, query: Query) -> Iterator[Entry]:

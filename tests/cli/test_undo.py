@@ -1,0 +1,260 @@
+"""`history --deletions` and `undo`, and how `import` treats registrations and the leases of locks."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+import trio
+from click.testing import CliRunner
+
+from tests.cli.virtual_commands import open_world
+from tests.harness.servers import lone_member, running
+from trioetcd.api import messages as m
+from trioetcd.cli import main
+from trioetcd.cli.ctl import key_writer
+from trioetcd.cli.ctl.progress import Progress
+from trioetcd.client import History, blocking, put_op
+from trioetcd.storage.headroom import Headroom
+from trioetcd.testing.server import MemoryServer
+
+
+async def contents(client):
+    return {one.key.decode(): (one.value.decode(), one.lease) async for one in client.scan("", prefix=True)}
+
+
+async def delete_all(client):
+    return (await client.delete("", prefix=True)).header.revision
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize("kind", ["trioetcd", "etcd"])
+def test_a_deletion_is_found_and_undone_on_a_real_server(kind, tmp_path):
+    def run(*words):
+        result = CliRunner().invoke(main, [*map(str, words), f"--endpoints={server.client_url}"])
+        return result.exit_code, result.stdout, result.stderr
+
+    with running(server := lone_member(kind, tmp_path)), blocking.connect(server.client_url) as client:
+        for lease in (0xA, 0xB, 0xC):
+            client.lease_grant(600, lease_id=lease)
+        with client.lock("app/released"):
+            pass
+        plain = {f"app/many/{number:03}": (str(number), 0) for number in range(250)}
+        back = plain | {"app/leased": ("v", 0xA)}
+        others = {"app/lock/a": ("", 0xA), "app/service/b": ("10.0.0.1", 0xB), "app/ended": ("v", 0xC)}
+        for key, (value, lease) in (back | others | dict.fromkeys(("app/changed", "app/gone"), ("old", 0))).items():
+            client.put(key, value, lease=lease)
+        revision = client.delete("app/", prefix=True).header.revision
+        client.put("app/changed", "later")
+        client.put("app/gone", "later")
+        again = client.delete("app/gone").header.revision
+        client.lease_revoke(0xC)
+
+        assert run("history", "app/", "--prefix", "--deletions") == (
+            0,
+            f"{revision}\t256 keys\tapp/changed to app/service/b\n{again}\t1 key\tapp/gone\n",
+            "Omitted 1 revision that deleted only locks, or keys whose leases have ended.\n",
+        )
+        code, _, errors = run("undo", revision)
+        assert (code, errors.splitlines()[0]) == (1, "put back 251 keys")
+        assert errors.endswith("repeat this command with --keep-registrations\n")
+        named = [line.strip(" '") for line in errors.splitlines() if line.startswith("  ")]
+        assert named == ["app/changed", "app/gone", "app/ended", "app/lock/a", "app/service/b"]
+        assert run("undo", revision, "--keep-registrations")[0] == 0
+        after = client.get("", prefix=True)
+        expected = back | {"app/changed": ("later", 0), "app/service/b": others["app/service/b"]}
+        assert {one.key.decode(): (one.value.decode(), one.lease) for one in after.kvs} == expected
+
+        assert run("undo", revision)[0] == 0
+        assert client.get("app/").header.revision == after.header.revision
+        for wrong in (revision + 1, after.header.revision + 1):
+            assert f"revision {wrong} deleted no key" in run("undo", wrong)[2]
+        assert "future revision" in run("undo", 10**6)[2]
+
+        client.compact(revision, physical=True)
+        assert run("undo", revision)[::2] == (
+            1,
+            f"Error: the keys before revision {revision} have been compacted; put them back from a backup\n",
+        )
+        for first in (0, 2, revision):
+            assert run("history", "app/", "--prefix", "--deletions", f"--rev={first}")[:2] == (
+                0,
+                f"{again}\t1 key\tapp/gone\n",
+            )
+
+
+async def test_expiries_are_omitted_and_keys_stay_text(autojump_clock):
+    async with open_world() as world:
+        await world.root.put("expires", "", ttl=5)
+        await trio.sleep(20)
+        await world.root.put(b"\x1b\n\xff", "")
+        assert await delete_all(world.root) == 5
+        line = "history '' --prefix --deletions"
+        assert await world.succeed(line) == "5\t1 key\t\\x1b\\x0a\\xff\n"
+        assert await world.succeed(f"{line} --hex") == "5\t1 key\t\\x1b\\x0a\\xff\n"
+        assert json.loads(await world.succeed(f"{line} -w json")) == {
+            "revision": 5,
+            "keys": 1,
+            "first_key_base64": "Gwr/",
+            "last_key_base64": "Gwr/",
+        }
+        assert (await world.run("undo 3")).stderr.endswith("with a lease that has ended:\n  'expires'\n")
+        assert await contents(world.root) == {}
+
+
+async def test_a_lease_that_ends_just_before_the_write_only_loses_its_own_keys(autojump_clock, monkeypatch):
+    async def revoke_first(*arguments, write=key_writer.write_in_parts):
+        monkeypatch.setattr(key_writer, "write_in_parts", write)
+        await world.root.lease_revoke(7)
+        await write(*arguments)
+
+    monkeypatch.setattr(key_writer, "write_in_parts", revoke_first)
+    async with open_world() as world:
+        await world.root.put("leased", "v", lease=await world.root.lease_grant(600, lease_id=7))
+        await world.root.put("plain", "v")
+        await world.succeed(f"undo {await delete_all(world.root)}")
+        assert await contents(world.root) == {"plain": ("v", 0)}
+
+
+@pytest.mark.slow
+async def test_a_user_who_may_use_only_a_prefix_is_told_to_pass_it(autojump_clock):
+    async with open_world() as world:
+        for line in (
+            "role add r",
+            "role grant-permission r readwrite a/ --prefix",
+            "user add u:p",
+            "user grant-role u r",
+        ):
+            await world.succeed(line)
+        await world.root.txn(success=[put_op("a/k", "v"), put_op("b/k", "v")])
+        line = f"undo {await delete_all(world.root)}"
+        world.etcd.credentials = ("u", "p")
+        assert "pass a --prefix" in (await world.run(line)).stderr
+        await world.succeed(f"{line} --prefix a/")
+        assert await contents(world.root) == {"a/k": ("v", 0)}
+
+
+@pytest.mark.parametrize("line", ["undo 3", "history k --deletions"])
+async def test_progress_is_shown_while_the_server_sends_nothing(autojump_clock, monkeypatch, line):
+    async def start_late(history, start=History.start):
+        await trio.sleep(2.5)
+        await start(history)
+
+    shown = []
+    monkeypatch.setattr(History, "start", start_late)
+    monkeypatch.setattr(Progress, "update", lambda _, text: shown.append(text))
+    async with open_world() as world:
+        await world.root.put("k", "v")
+        await delete_all(world.root)
+        await world.succeed(line)
+    assert shown[:2] == [f"searching the history for {seconds} s; deleted keys: 0" for seconds in (1, 2)]
+
+
+@pytest.mark.slow
+def test_a_deletion_that_does_not_fit_into_memory_is_undone_by_the_advice(monkeypatch):
+    def run(*words, stdin=None):
+        return CliRunner().invoke(main, [*words, f"--endpoints={server.host}:{server.port}"], input=stdin)
+
+    with MemoryServer() as server, server.connect() as client:
+        for number in range(50):
+            client.put(f"k/{number:0100000}", "")
+        assert client.delete("k/", prefix=True).header.revision == 52
+        monkeypatch.setattr(Headroom, "is_exhausted", lambda *_: True)
+        assert "revision 52 changes too many" in run("history", "k/", "--prefix", "--deletions").stderr
+        assert (
+            "`trioetcd export --rev 51 --prefix PREFIX` to `trioetcd import --only-missing`" in run("undo", "52").stderr
+        )
+        monkeypatch.undo()
+        exported = run("export", "--rev=51", "--prefix=k/").stdout
+        assert run("import", "--only-missing", stdin=exported).stderr == "imported 50 keys\n"
+
+
+async def test_an_export_of_a_revision_without_keys_names_history(autojump_clock):
+    async with open_world() as world:
+        await world.root.put("k", "v")
+        result = await world.run(f"export --rev {await delete_all(world.root)}")
+        assert (result.exit_code, result.stdout) == (0, "")
+        assert "revision 3 has no keys" in result.stderr
+        assert "trioetcd history" in result.stderr
+        assert (await world.run("export --rev 2")).stderr == "exported 1 key\n"
+
+
+async def save_and_lose(world, command):
+    """Save the keys, and delete them and lease 7. Return a function that runs the command which puts them back."""
+    if command == "restore-prefix":
+        async with world.running("backup run b"):
+            await trio.sleep(10)
+    Path("keys").write_text(text := await world.succeed("export"))  # noqa: ASYNC240 # a thread would let time pass
+    await delete_all(world.root)
+    await world.root.lease_revoke(7)
+    line = "backup restore-prefix b '' --keep-ended-leases --yes" if command == "restore-prefix" else command
+    return lambda flags="": world.run(f"{line} {flags}", text)
+
+
+COPIES = pytest.mark.parametrize("command", ["import keys", "import -", "import keys --only-missing", "restore-prefix"])
+
+
+@pytest.mark.slow(quick_cases=1)
+@COPIES
+async def test_a_skipped_registration_fails_the_command_which_names_the_flag(autojump_clock, command):
+    async with open_world() as world:
+        await world.root.put("service/7", "10.0.0.1", lease=await world.root.lease_grant(600, lease_id=7))
+        await world.root.put("z", "v")
+        before = await contents(world.root)
+        run = await save_and_lose(world, command)
+        result = await run()
+        assert (result.exit_code, await contents(world.root)) == (1, {"z": ("v", 0)})
+        assert "service/7" in result.output
+        assert (await world.root.lease_time_to_live(7)).TTL == -1
+        assert (await run(result.stderr.split()[-1])).exit_code == 0
+        assert await contents(world.root) == before
+
+
+@pytest.mark.slow(quick_cases=1)
+@COPIES
+async def test_the_lease_of_a_skipped_lock_never_comes_back_but_its_other_keys_do(autojump_clock, command):
+    """The lock's key comes more than a batch after its lease."""
+    async with open_world() as world:
+        await world.root.lease_grant(600, lease_id=7)
+        for key in ("a", "lock/7", "z"):
+            await world.root.put(key, "", lease=7)
+        await world.root.txn(success=[put_op(f"b/{number}", "") for number in range(120)])
+        run = await save_and_lose(world, command)
+        for _ in range(2):
+            assert (await run()).exit_code == 0
+            (lease,) = (await world.root.call(m.LeaseLeasesRequest())).leases
+            assert lease.ID != 7
+            leased = {key: value for key, value in (await contents(world.root)).items() if value[1]}
+            assert leased == dict.fromkeys("az", ("", lease.ID))
+        assert (await world.root.lease_time_to_live(lease.ID)).grantedTTL == 600
+
+
+@pytest.mark.slow
+async def test_restoring_a_prefix_does_not_revive_the_lease_of_a_lock_outside_it(autojump_clock):
+    async with open_world() as world:
+        await world.root.lease_grant(600, lease_id=7)
+        for key in ("app/a", "lock/7"):
+            await world.root.put(key, "", lease=7)
+        await save_and_lose(world, "restore-prefix")
+        await world.succeed("backup restore-prefix b app/ --keep-ended-leases --yes")
+        assert (await contents(world.root))["app/a"][1] not in (0, 7)
+
+
+@pytest.mark.slow
+async def test_a_backups_list_of_deletions_omits_releases_of_locks(autojump_clock):
+    async with open_world() as world:
+        async with world.running("backup run b"):
+            await trio.sleep(10)
+            async with world.root.lock("lock"):
+                pass
+            await world.root.put("plain/0", "")
+            await world.root.put("service/7", "10.0.0.1", lease=await world.root.lease_grant(600, lease_id=7))
+            await world.root.delete("service/7")
+            async with world.root.lock("lock"):
+                await world.root.delete("plain/0")
+            await trio.sleep(10)
+        listed = [*map(json.loads, (await world.succeed("backup log b --deletions -w json")).splitlines())]
+        assert [one["first_key"] for one in listed] == ["service/7", "plain/0"]
+        assert (await world.succeed("backup log b lock/ --prefix")).count("delete") == 2
