@@ -30,7 +30,7 @@ async def delete_all(client):
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.parametrize("kind", ["trioetcd", "etcd"])
+@pytest.mark.parametrize("kind", ["trioetcd", "newest-etcd"])
 def test_a_deletion_is_found_and_undone_on_a_real_server(kind, tmp_path):
     def run(*words):
         result = CliRunner().invoke(main, [*map(str, words), f"--endpoints={server.client_url}"])
