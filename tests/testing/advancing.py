@@ -27,6 +27,7 @@ from trioetcd.testing.virtual import VirtualEtcd
 SECONDS = 85
 PROGRESS_SECONDS = 20
 SETTINGS: dict[str, Any] = {
+    "compact_when_full": False,  # the story of the quota needs an alarm that only its own compaction ends
     "enable_v2": True,
     "auto_compaction_retention": "30s",
     "grpc_keepalive_interval_seconds": 15,

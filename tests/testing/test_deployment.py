@@ -13,6 +13,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from socket import gethostname
+from unittest.mock import patch
 
 import pytest
 
@@ -104,6 +105,8 @@ async def test_bad_arguments_are_refused_before_anything_happens(virtual_etcd_ai
         virtual_etcd_aio.spawn(idle, "a", env={"PORT": 80})
     with pytest.raises(TypeError, match="such as SystemExit"):
         virtual_etcd_aio.spawn(idle, "a", restart_on=True)
+    with patch("os.environ", {}), pytest.raises(RuntimeError, match="has been replaced"):
+        virtual_etcd_aio.spawn(idle, "a", env={"ZONE": "x"})
     process = virtual_etcd_aio.spawn(idle, "a")
     for grace in (-1, float("nan")):
         with pytest.raises(ValueError, match="grace"):
@@ -160,7 +163,10 @@ async def test_terminate_allows_a_grace_period(cleanup, seconds, last, virtual_e
     await process.wait()
     assert loop.time() - began == pytest.approx(seconds, abs=0.001)
     await asyncio.sleep(2)
-    assert [one.replace("'", "") for one in events(virtual_etcd_aio)[1:]] == ["terminate process=a", last]
+    assert [one.replace("'", "") for one in events(virtual_etcd_aio)[1:]] == [
+        "terminate process=a signal=SIGTERM",
+        last,
+    ]
 
 
 async def test_nothing_of_a_terminated_process_keeps_running(virtual_etcd_aio):
@@ -227,6 +233,14 @@ async def test_a_plain_handler_ends_only_its_process(handler, is_own, virtual_et
         process.terminate()
     await process.wait()
     assert (bool(cleaned), process.is_running, signal.getsignal(signal.SIGTERM)) == (callable(handler), False, real)
+
+
+async def test_sigint_without_a_handler_cancels_the_process(virtual_etcd_aio):
+    process = virtual_etcd_aio.spawn(idle, "a")
+    await asyncio.sleep(0.1)
+    process.send_signal(signal.SIGINT)
+    await process.wait()
+    assert events(virtual_etcd_aio)[-1] == "exit process=a status=KeyboardInterrupt"
 
 
 # -- restarts
@@ -371,13 +385,84 @@ def test_ctrl_c_stops_pytest_and_no_ending_changes_the_real_system(is_inside_a_p
     assert re.search(r"KeyboardInterrupt.*= 3 failed in .*intact at exit: True", output, re.DOTALL), output
 
 
+MOCKING = """
+import asyncio, importlib, os, signal, socket, sys, time
+import pytest
+import clock
+
+pytestmark = pytest.mark.etcd(size=1)
+
+@pytest.fixture(scope="class")
+def fixed():
+    first, second = time.monotonic, socket.gethostname
+    time.monotonic, socket.gethostname = lambda: 5, lambda: "fixed"
+    yield
+    time.monotonic, socket.gethostname = first, second
+
+async def observe(etcd):
+    async def main():
+        began = time.monotonic()
+        await etcd.advance(3600)
+        seen.extend((time.monotonic() - began >= 3600, socket.gethostname()))
+
+    seen = []
+    await etcd.spawn(main, "a").wait()
+    return seen
+
+class TestByHand:
+    async def test_a_mock_stays(self, fixed, virtual_etcd_aio):
+        assert await observe(virtual_etcd_aio) == [False, "fixed"]
+
+async def test_after_the_mock(virtual_etcd_aio):
+    assert await observe(virtual_etcd_aio) == [True, "a"]
+
+@pytest.fixture
+def imports():
+    import freezegun
+    del sys.modules["clock"]
+    importlib.import_module("clock")
+
+async def test_imports_and_mocks_in_a_process(imports, monkeypatch, virtual_etcd_aio):
+    async def main():
+        monkeypatch.setenv("HOSTNAME", "pod-1")
+        monkeypatch.setattr(socket, "gethostname", str)
+
+    await virtual_etcd_aio.spawn(main, "a").wait()
+
+def test_freezegun_afterwards():
+    import clock, freezegun
+    with freezegun.freeze_time("2001-01-01") as frozen:
+        began = clock.monotonic()
+        frozen.tick(100)
+        assert clock.monotonic() - began == 100
+
+async def test_a_signal_does_not_kill_pytest(virtual_etcd_aio):
+    virtual_etcd_aio.spawn(asyncio.Event().wait, "a")
+    with pytest.raises(RuntimeError, match="terminate"):
+        os.kill(os.getpid(), signal.SIGTERM)
+    with pytest.raises(RuntimeError, match="terminate"):
+        signal.raise_signal(signal.SIGTERM)
+"""
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_other_mocks_leave_nothing_behind(tmp_path):
+    (tmp_path / "conftest.py").write_text(STATE)
+    (tmp_path / "clock.py").write_text("from time import monotonic")
+    (tmp_path / "test_app.py").write_text(MOCKING)
+    output = run_pytest(tmp_path, OURS)
+    assert re.search(r"= 5 passed in .*intact at exit: True", output, re.DOTALL), output
+
+
 # -- executors
 
 
-@pytest.mark.parametrize("ending", ["cancel", "shutdown", "cancel_futures", "shutdown in a thread"])
+@pytest.mark.parametrize("ending", ["cancel", "shutdown", "cancel_futures", "shutdown in a thread", "submit"])
 def test_a_queued_call_is_treated_as_on_a_real_loop(ending):
     async def main():
         loop, ran, pool = asyncio.get_running_loop(), [], ThreadPoolExecutor(1)
+        shutdown = pool.shutdown
         calls = [
             loop.run_in_executor(pool, time.sleep, 0.3),
             *(loop.run_in_executor(pool, ran.append, n) for n in "ab"),
@@ -388,7 +473,9 @@ def test_a_queued_call_is_treated_as_on_a_real_loop(ending):
             await calls[2]
         if ending == "shutdown in a thread":
             await asyncio.to_thread(pool.shutdown)
-        pool.shutdown(cancel_futures=ending == "cancel_futures")
+        if ending == "submit":
+            pool.submit(ran.append, "last").result()
+        shutdown(cancel_futures=ending == "cancel_futures")
         at_shutdown = [*ran]
         with pytest.raises(RuntimeError, match="after shutdown"):
             loop.run_in_executor(pool, int)
@@ -396,3 +483,15 @@ def test_a_queued_call_is_treated_as_on_a_real_loop(ending):
         return at_shutdown, ran, [call.cancelled() for call in calls]
 
     assert AioVirtualEtcd(1).run(main) == asyncio.run(main())
+
+
+def test_a_queued_call_fails_if_its_executor_was_shut_down_unnoticed():
+    async def main():
+        first, second = (asyncio.get_running_loop().run_in_executor(pool, int) for _ in range(2))
+        shutdown()
+        await first
+        await second
+
+    shutdown = (pool := ThreadPoolExecutor(1)).shutdown
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        AioVirtualEtcd(1).run(main, seconds=5)

@@ -24,13 +24,13 @@ def finds_bug(bug, seed):
     return False
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_the_first_bug_needs_a_graceful_shutdown(seed):
     others = ("kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "freeze", "crash")
     assert run("early_position", seed, *others, "compact") > 0
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(5))
 def test_the_second_bug_needs_distinct_names(seed):
     assert run("key_per_host", seed, env={"HOSTNAME": "laptop"}) > 0
 

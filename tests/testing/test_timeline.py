@@ -57,7 +57,9 @@ async def test_a_frozen_process_does_not_seem_to_run(virtual_etcd_aio):
     await asyncio.sleep(0.5)
     process.freeze()
     await asyncio.sleep(3)
-    assert set(re.findall(r"^\d+ \[(.*?)\]", "\n".join(timeline(virtual_etcd_aio)), re.MULTILINE)) == {"a, frozen"}
+    assert set(re.findall(r"^\d+ \[(.*?)\]", "\n".join(timeline(virtual_etcd_aio)), re.MULTILINE)) == {
+        "client of frozen a"
+    }
 
 
 async def test_a_trio_test_has_a_timeline_too(virtual_etcd):
@@ -127,4 +129,5 @@ def test_the_manuals_line_connects_structlog(tmp_path):
     (tmp_path / "conftest.py").write_text(f"import structlog\n{line}")
     (tmp_path / "test_app.py").write_text(STRUCTURED)
     report = reports(run_pytest(tmp_path, OURS, "--log-level=INFO"))["test_fails"]
+    assert "--log-level" not in report
     assert re.search(r"spawn  process=a\n.* \[a\] INFO .*claimed +job=7\n.* \[a, after the test\] .*stopped", report)

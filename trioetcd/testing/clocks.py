@@ -157,16 +157,30 @@ def parse_start(start: datetime | str) -> datetime:
 def standing_in() -> Iterator[None]:
     """Put the stand-ins in place. Fixtures run inside this too, or each of their caches would cause a new search."""
     with ExitStack() as stack:
-        stack.enter_context(REBINDING.applied())
+        stack.enter_context(_REBINDING.applied())
         _introduce_to_freezegun(stack)
         yield
 
 
+def remove_leftovers() -> None:
+    """Restore the clocks in modules that were imported during a test, or whose mocks were undone after it."""
+    _REBINDING.remove_leftovers()
+    api, real = _freezegun(), {id(one.real[0]) for one in _STAND_INS}
+    if api and id(time.monotonic) in real - api["_real_time_object_ids"]:  # it was imported under the stand-ins
+        api.update(_real_time_object_ids=api["_real_time_object_ids"] | real, _GLOBAL_MODULES_CACHE={})
+
+
+def _freezegun() -> dict[str, Any]:
+    """Return the variables of its module, if that is imported and has the undocumented ones."""
+    api: dict[str, Any] = getattr(sys.modules.get("freezegun.api"), "__dict__", {})
+    return api if {"_real_time_object_ids", "_GLOBAL_MODULES_CACHE"} <= api.keys() else {}
+
+
 def _introduce_to_freezegun(stack: ExitStack) -> None:
     """It finds imported clocks by their IDs, and caches its findings for all later tests."""
-    api = getattr(sys.modules.get("freezegun.api"), "__dict__", {})
-    if (ids := api.get("_real_time_object_ids")) is not None and "_GLOBAL_MODULES_CACHE" in api:
-        changes = {"_real_time_object_ids": {*ids, *map(id, _STAND_INS)}, "_GLOBAL_MODULES_CACHE": {}}
+    if api := _freezegun():
+        ids = {*api["_real_time_object_ids"], *map(id, _STAND_INS)}
+        changes = {"_real_time_object_ids": ids, "_GLOBAL_MODULES_CACHE": {}}
         stack.callback(api.update, {name: api[name] for name in changes})
         api.update(changes)
 
@@ -217,4 +231,4 @@ def _stand_in(name: str) -> _StandIn:
 
 
 _STAND_INS: Final = tuple(map(_StandIn, ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "sleep")))
-REBINDING: Final = Rebinding({one.real[0]: one for one in _STAND_INS}, except_in=_ON_REAL_TIME)
+_REBINDING: Final = Rebinding({one.real[0]: one for one in _STAND_INS}, [time], _ON_REAL_TIME)

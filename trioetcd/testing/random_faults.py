@@ -210,7 +210,7 @@ class RandomFaults:
             if self._random.random() < _ODDS["rolling_restart"].inclusion:
                 self._kinds = [*self._kinds, "rolling_restart"]
                 self._deck.insert(len(self._deck) - self._random.randrange(3), "rolling_restart")
-                self._log.info("random_faults", kinds=",".join(self._kinds))
+                self._log.info("random_faults", adds="rolling_restart")
         return self._deck.pop()
 
     async def _inject(self, outage_seconds: float, *, is_second: bool = False) -> None:
@@ -328,7 +328,7 @@ class RandomFaults:
 
     async def _restart_in_turn(self) -> None:
         """Terminate each process at one of its steps, and let its successor settle before the next."""
-        self._log.info("rolling_restart")
+        self._log.info("rolling_restart began")
         for process in self._random.sample(self.processes, len(self.processes)):
             if process.is_running:
                 stop = RandomStop("terminate", [process], self._random)
@@ -338,6 +338,7 @@ class RandomFaults:
                     await stop.wait_for_exit()
                     stop.undo()
                 await trio.sleep(self._random.uniform(0.5, 2))
+        self._log.info("rolling_restart ended")
 
     async def _take_down_member(self, kind: Literal["kill", "pause", "partition"], outage_seconds: float) -> None:
         """Only a healthy cluster loses a member, so three keep their quorum, and the test's own faults stay intact."""

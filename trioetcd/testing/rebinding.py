@@ -5,14 +5,14 @@ Each change is an ordinary assignment, so a reference in a sequence or in an ext
 before the program is imported would need no search, but would affect every project that has trioetcd installed.
 
 A search scans the whole heap, so its result is reused until a function's reference count shows a new holder. The
-holders of the last search are kept alive, or the end of one could hide the arrival of another.
+holders of the last search are kept alive and checked, or a reference that moves from one to another would be missed.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -37,16 +37,21 @@ class _Place(NamedTuple):
 
 
 class Rebinding:
-    """Replaces each key of `replacements` by its value, except in the top-level packages `except_in`."""
+    """Replaces each key of `replacements` by its value, except in the top-level packages `except_in`.
 
-    def __init__(self, replacements: Mapping[Any, object], *, except_in: AbstractSet[str] = frozenset()) -> None:
-        self._originals = tuple(replacements)
+    `homes` are the modules that export the functions.
+    """
+
+    def __init__(
+        self, replacements: Mapping[Any, object], homes: Sequence[ModuleType], except_in: AbstractSet[str] = frozenset()
+    ) -> None:
+        self._originals, self._homes = tuple(replacements), homes
         self._by_id = {id(old): new for old, new in replacements.items()}
         self._except_in = except_in
         self._holders: list[Any] = []
         self._changes: list[tuple[_Place, object, object]] = []  # each with its old and its new value
         self._counts: list[int] = []  # of references to the originals, after the last search
-        self._modules: set[str] = set()  # those that were imported before the last block
+        self._modules: dict[str, ModuleType] = {}  # those that were imported before the last block
         self._is_applied = False
 
     @contextmanager
@@ -58,7 +63,7 @@ class Rebinding:
         if self._count() != self._counts or not all(place.holds(old) for place, old, _ in self._changes):
             self._search()
             self._counts = self._count()
-        self._is_applied, self._modules = True, set(sys.modules)
+        self._is_applied, self._modules = True, sys.modules.copy()
         try:
             for place, old, new in self._changes:
                 place.swap(old, new)
@@ -71,8 +76,9 @@ class Rebinding:
         """Restore the functions in modules that the last block imported, and where a mock was undone after it."""
         self._restore()
         originals = {id(self._by_id[id(old)]): old for old in self._originals}
-        for name in sys.modules.keys() - self._modules if self._modules else ():
-            if issubclass(type(module := sys.modules[name]), ModuleType):
+        earlier, self._modules = self._modules, {}
+        for name, module in sys.modules.copy().items() if earlier else ():
+            if earlier.get(name) is not module and issubclass(type(module), ModuleType):
                 namespace = object.__getattribute__(module, "__dict__")  # `vars` would load a lazy module
                 namespace.update({key: originals[id(one)] for key, one in [*namespace.items()] if id(one) in originals})
 
@@ -81,7 +87,10 @@ class Rebinding:
             place.swap(new, old)
 
     def _count(self) -> list[int]:
-        return [*map(sys.getrefcount, self._originals)]
+        """Count all references, and those that a hand-written mock moves: from a module to a variable, and back."""
+        movable = [*map(vars, self._homes), *(one for one in self._holders if type(one) is not dict)]
+        held = [sum(map(self._by_id.__contains__, map(id, gc.get_referents(one)))) for one in movable]
+        return [*map(sys.getrefcount, self._originals), *held]
 
     def _search(self) -> None:
         self._holders, self._changes = [], []

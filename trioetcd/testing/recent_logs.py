@@ -37,6 +37,7 @@ class RecentLogs:
         self._members, self._faults = _Lines(self._stamp, _MEMBER_LINES_MAX), _Lines(self._stamp, _FAULT_LINES_MAX)
         self._records: deque[_Line] = deque(maxlen=_RECORDS_MAX)
         self._record_count = 0
+        self.has_info = False  # whether the program's log level was INFO or lower
         self.member_log = make_logger(config, sink=self._members, now=_member_time)
         self.fault_log = make_logger(config, sink=self._faults, now=_member_time).bind(logger="test")
 
@@ -66,7 +67,7 @@ class RecentLogs:
         try:
             yield
         finally:
-            is_recording = False
+            is_recording, self.has_info = False, logging.root.isEnabledFor(logging.INFO)
             if logging.Logger.callHandlers is call_handlers:  # otherwise the program's own wrapper calls it
                 logging.Logger.callHandlers = original  # type: ignore[method-assign] # as it was
 

@@ -22,17 +22,18 @@ def sections(
         title, text = "etcd faults and logs", logs.of_test(with_members=False)
     if text:
         yield title, text
-    yield "etcd seed", _how_to_repeat(item, seed, hash_seed, clocks)
+    yield "etcd seed", _how_to_repeat(item, seed, hash_seed, logs, clocks)
 
 
-def _how_to_repeat(item: pytest.Item, seed: int, hash_seed: str, clocks: Clocks) -> str:
+def _how_to_repeat(item: pytest.Item, seed: int, hash_seed: str, logs: RecentLogs, clocks: Clocks) -> str:
     folder = item.config.invocation_params.dir
     path = item.path.relative_to(folder) if item.path.is_relative_to(folder) else item.path
     test = f"{path}::{item.nodeid.partition('::')[2]}"
     words = ["pytest", test, f"--etcd-seed={seed}"]
     if clocks.start is not None:
         words.append(f"--etcd-start={clocks.start.astimezone(UTC).isoformat().replace('+00:00', 'Z')}")
-    lines = [f"Failed with seed {seed}. Repeat it, with --log-level=INFO or --etcd-logs for more logs:"]
+    more = "--etcd-logs for the members' logs" if logs.has_info else "--log-level=INFO or --etcd-logs for more logs"
+    lines = [f"Failed with seed {seed}. Repeat it, with {more}:"]
     if hash_seed.isdecimal():
         return "\n".join([*lines, f"PYTHONHASHSEED={hash_seed} {shlex.join(words)}"])
     # Python does not reveal a random hash seed, and no value of the variable would equal it.

@@ -90,7 +90,7 @@ class Process:
         """Send SIGTERM, and crash the process if it has not ended after `grace` seconds. `wait` waits for either."""
         if not 0 <= grace < math.inf:
             raise ValueError(f"expected a finite, non-negative number of seconds for grace, not {grace!r}")
-        self._note("terminate")
+        self._note("terminate", signal="SIGTERM")
         self._dismissed.add(self._run)
         self._loop.call_later(grace, self._end_grace, self._run, context=Context())
         self._run.signal(signal.SIGTERM)
@@ -190,7 +190,9 @@ class Process:
     def _exit(self, run: Run, error: BaseException) -> None:
         if run.has_crashed or self._loop.is_ending:
             return
-        is_clean = isinstance(error, SystemExit) and (error.code in (None, 0) or run in self._dismissed)
+        is_clean = isinstance(error, KeyboardInterrupt) or (
+            isinstance(error, SystemExit) and (error.code in (None, 0) or run in self._dismissed)
+        )
         if not is_clean and not _matches(error, self._restart_on) and error is not self._loop.failure:
             hint = " If it should restart, pass restart_on=SystemExit to spawn." * isinstance(error, SystemExit)
             error.add_note(f"This error ended the process {self.name!r}.{hint}")

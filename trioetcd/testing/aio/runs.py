@@ -83,7 +83,7 @@ class Run:
 
     Attributes:
         before_step: called before each callback, and may stop the run.
-        on_exit: called when a task or callback raises SystemExit.
+        on_exit: called when a task or callback raises SystemExit, or a signal handler KeyboardInterrupt.
         on_fatal_signal: called before a signal without a handler crashes the run.
         handlers: of `SIGNALS`, as for `signal.signal`.
         ended: done once it has crashed, or its tasks have finished after `wind_up`.
@@ -98,7 +98,7 @@ class Run:
         self.clients: list[TrioThread] = []
         self.handlers = dict(SIGNALS)
         self.is_stopped = self.has_crashed = self.is_exiting = False
-        self.on_exit: Callable[[SystemExit], None] = lambda _: None
+        self.on_exit: Callable[[BaseException], None] = lambda _: None
         self.on_fatal_signal: Callable[[int], None] = lambda _: None
         self.before_step: Callable[[Cause], None] = lambda _: None
         self._loop, self._guest, self._network = loop, guest, network
@@ -161,8 +161,8 @@ class Run:
                 return
             try:
                 handler(number, None)
-            except KeyboardInterrupt:  # it must not stop pytest
-                self.on_exit(SystemExit(128 + number))
+            except KeyboardInterrupt as error:  # it must not stop pytest
+                self.on_exit(error)
 
         if handler != signal.SIG_IGN:  # only a handler has to wait for a thaw
             self._loop.call_soon_threadsafe(handle, context=self.context() if callable(handler) else Context())

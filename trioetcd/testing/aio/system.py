@@ -1,7 +1,7 @@
 """What a spawned process sees of its operating system: its host name, environment and signals.
 
-Each stand-in acts as the real function outside a process, and in a forked child. It needs no other state, so one that
-outlives the test does no harm.
+Each stand-in acts as the real function outside a process, and in a forked child. So one that outlives the test does no
+harm.
 
 The process ID stays real, because programs pass it to the kernel, as in `/proc/{pid}`.
 """
@@ -12,7 +12,7 @@ import os
 import platform
 import signal
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -20,6 +20,8 @@ from trioetcd.testing.aio.runs import OWNER, SIGNALS, Run
 from trioetcd.testing.rebinding import Rebinding
 
 _ENVIRON: Final = os.environ
+_TESTING_PIDS: Final[list[int]] = []
+"""That of pytest, while the stand-ins are installed."""
 
 
 def _current() -> Run | None:
@@ -40,6 +42,20 @@ class _StandIn:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _stand_in, (self.__name__,)
+
+
+class _Sender(_StandIn):
+    """Keeps a test from killing pytest with a signal that is meant for a process."""
+
+    def __call__(self, *args: Any) -> Any:
+        *pids, number = args
+        is_own = _current() is None and os.getpid() in _TESTING_PIDS and pids in ([], _TESTING_PIDS)
+        if is_own and number in SIGNALS and signal.getsignal(number) == signal.SIG_DFL:
+            raise RuntimeError(
+                f"{signal.Signals(number).name} would kill pytest, because each process has its own handlers; "
+                "call terminate() or send_signal() on the process that spawn returns"
+            )
+        return super().__call__(*args)
 
 
 def _stand_in(name: str) -> _StandIn:
@@ -90,10 +106,10 @@ _STAND_INS: Final = (
     *(_StandIn(one, _look_up) for one in (socket.gethostbyname, socket.gethostbyname_ex, socket.getaddrinfo)),
     _StandIn(signal.getsignal, _getsignal),
     _StandIn(signal.signal, _signal),
-    _StandIn(signal.raise_signal, _raise_signal),
-    _StandIn(os.kill, _kill),
+    _Sender(signal.raise_signal, _raise_signal),
+    _Sender(os.kill, _kill),
 )
-_REBINDING: Final = Rebinding({one.real[0]: one for one in _STAND_INS})
+_REBINDING: Final = Rebinding({one.real[0]: one for one in _STAND_INS}, [os, platform, signal, socket])
 
 
 class _Environ(type(_ENVIRON)):  # type: ignore[misc] # its name is private
@@ -116,18 +132,48 @@ class _Environ(type(_ENVIRON)):  # type: ignore[misc] # its name is private
     def __len__(self) -> Any:
         return self._variables().__len__()
 
+    def clear(self) -> None:
+        self._variables().clear()  # the inherited method bypasses the others since Python 3.15
+
     def _variables(self) -> Any:
         return super() if (run := _current()) is None else run.env
 
 
-@contextmanager
-def separate_systems() -> Iterator[None]:
-    """Install the stand-ins during the block. A function that a fixture has already mocked stays as it is."""
-    platform.uname()  # it caches its first result for good, which must be the real one
-    original = type(_ENVIRON)
-    with _REBINDING.applied():
-        try:
-            _ENVIRON.__class__ = _Environ
-            yield
-        finally:
-            _ENVIRON.__class__ = original
+class Systems:
+    """The stand-ins during one test."""
+
+    def __init__(self) -> None:
+        self._shadowed: dict[tuple[str, str], str | None] = {}  # the real value behind each variable of a process
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        """A function that a fixture has already mocked stays as it is."""
+        platform.uname()  # it caches its first result for good, which must be the real one
+        original = type(_ENVIRON)
+        with _REBINDING.applied():
+            try:
+                _ENVIRON.__class__ = _Environ
+                _TESTING_PIDS.append(os.getpid())
+                yield
+            finally:
+                _ENVIRON.__class__ = original
+                _TESTING_PIDS.clear()
+
+    def variables(self, name: str, env: Mapping[str, str]) -> dict[str, str]:
+        """Check and return those of a new process."""
+        variables = {"HOSTNAME": name, **env}
+        if bad := [key for key, value in variables.items() if not isinstance(key, str) or not isinstance(value, str)]:
+            raise TypeError(f"expected only strings in env, but {bad} or their values are of another type")
+        if env and os.environ is not _ENVIRON:
+            raise RuntimeError(
+                "env has no effect, because os.environ has been replaced; use monkeypatch.setenv instead"
+            )
+        self._shadowed.update({pair: _ENVIRON.get(pair[0]) for pair in variables.items()})
+        return variables
+
+    def remove_leftovers(self) -> None:
+        """A mock that a process has set up is undone outside it, and restores what that process saw."""
+        _REBINDING.remove_leftovers()
+        for (name, value), real in self._shadowed.items():
+            if _ENVIRON.get(name) == value:
+                _ENVIRON.pop(name) if real is None else _ENVIRON.update({name: real})

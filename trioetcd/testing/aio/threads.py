@@ -5,6 +5,7 @@ A call runs in a real thread while the simulation stands still. Its outcome arri
 that it held would then block the next call for good.
 
 A call for which its executor has no free worker waits in a queue here, and does not run if it is cancelled meanwhile.
+The executor knows nothing of that queue, so a direct `submit` or `shutdown` first runs the queued calls.
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ import concurrent.futures
 import math
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import cache, partial
 from random import Random
 from typing import Any, Final, NamedTuple, NoReturn
@@ -81,7 +83,8 @@ class Threads:
                 self._start(call, workers)
             else:
                 workers.queue.append(call)
-                vars(pool)["shutdown"] = partial(self._shut_down, pool)
+                if not isinstance(pool, ThreadPoolExecutor):  # `keeping_order` does not cover it
+                    call.run()
 
         pool = executor or self.default_executor
         if run is None or executor is not None:  # the caller may shut down its own executor next
@@ -93,9 +96,30 @@ class Threads:
         future.add_done_callback(self.unfinished.pop)
         return future
 
+    @contextmanager
+    def keeping_order(self) -> Iterator[None]:
+        """Patch the class, because a program may bind a method before any call is queued."""
+        submit, shutdown, loop_thread = ThreadPoolExecutor.submit, ThreadPoolExecutor.shutdown, threading.get_ident()
+
+        def submit_last(executor: ThreadPoolExecutor, /, *args: Any, **options: Any) -> Any:
+            if threading.get_ident() == loop_thread and not self.is_calling:
+                self._flush(executor, cancels=False)
+            return submit(executor, *args, **options)
+
+        def shut_down_last(executor: ThreadPoolExecutor, /, *args: Any, **options: Any) -> None:
+            if threading.get_ident() in (loop_thread, self.worker) and not self._loop.is_closed():
+                self._flush(executor, cancels=options.get("cancel_futures", False))
+                self._workers.pop(executor, None)  # so that a further call is refused instead of queued
+            shutdown(executor, *args, **options)
+
+        pool: Any = ThreadPoolExecutor
+        pool.submit, pool.shutdown = submit_last, shut_down_last
+        try:
+            yield
+        finally:
+            pool.submit, pool.shutdown = submit, shutdown
+
     def close(self) -> None:
-        for executor in self._workers:
-            vars(executor).pop("shutdown", None)
         if self.default_executor is not None:
             self.default_executor.shutdown(wait=False)
 
@@ -104,16 +128,14 @@ class Threads:
             return _Workers(None)
         return self._workers.setdefault(executor, {}).setdefault(run, _Workers(executor))
 
-    def _shut_down(self, executor: Any, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002 # as in `Executor`
-        """An executor accepts no calls afterwards, so the queued ones run now. Their outcomes arrive in their turn."""
-        for run, workers in self._workers[executor].items():
+    def _flush(self, executor: Executor, *, cancels: bool) -> None:
+        """Run the queued calls now. Their outcomes still arrive in their turn."""
+        for run, workers in self._workers.get(executor, {}).items():
             for call in workers.queue:
-                if cancel_futures or (run is not None and run.has_crashed):
+                if cancels or (run is not None and run.has_crashed):
                     call.late.cancel()
                 elif not call.late.cancelled():
                     call.run()
-        self._workers[executor] = {}
-        type(executor).shutdown(executor, wait, cancel_futures=cancel_futures)
 
     def _start(self, call: _Call, workers: _Workers) -> None:
         job, seconds = call.run()
@@ -126,7 +148,10 @@ class Threads:
         workers.free += 1
         while workers.free and workers.queue:
             if not (call := workers.queue.popleft()).late.cancelled():
-                self._start(call, workers)
+                try:
+                    self._start(call, workers)
+                except RuntimeError as error:  # the executor was shut down unnoticed, and the caller must not hang
+                    call.late.set_exception(error)
 
     def _call(
         self, run: Run | None, executor: Executor | None, function: Callable[..., Any], args: tuple[Any, ...]

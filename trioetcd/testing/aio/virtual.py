@@ -25,7 +25,7 @@ from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.aio.process import Errors, Process
 from trioetcd.testing.aio.program import Program
 from trioetcd.testing.aio.runs import OWNER, Machine, Run
-from trioetcd.testing.aio.system import separate_systems
+from trioetcd.testing.aio.system import Systems
 from trioetcd.testing.clocks import Clocks
 from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import seeded_scheduler
@@ -67,7 +67,7 @@ def _author(loop: VirtualLoop) -> str | None:
         return None
     name = "test" if run is None else run.machine.name
     if run is not None and run.is_stopped:  # only its client logs then, which a real one would do after the thaw
-        return f"{name}, frozen"
+        return f"client of frozen {name}"
     return f"{name}, after the test" if loop.is_ending else name
 
 
@@ -110,7 +110,7 @@ class AioVirtualEtcd:
         self.cluster, self.credentials, self.random = etcd.cluster, etcd.credentials, etcd.random
         self._aliases: dict[str, int] = {}
         self._runner: GuestRunner | None = None
-        self._until_end = ExitStack()
+        self._systems, self._until_end = Systems(), ExitStack()
 
     leader = _call(VirtualEtcd.leader)
     kill = _call(VirtualEtcd.kill)
@@ -170,14 +170,12 @@ class AioVirtualEtcd:
             raise ValueError(f"expected a name that no other process has, not {name!r}; or call that one's restart()")
         if not isinstance(loop, VirtualLoop):
             raise RuntimeError("call spawn() in the test's own event loop")
-        variables = {"HOSTNAME": name, **(env or {})}
-        if bad := [key for key, value in variables.items() if not isinstance(key, str) or not isinstance(value, str)]:
-            raise TypeError(f"expected only strings in env, but {bad} or their values are of another type")
         kinds = restart_on if isinstance(restart_on, tuple) else (restart_on,)
         if not all(isinstance(one, type) and issubclass(one, BaseException) for one in kinds):
             raise TypeError(f"expected errors such as SystemExit for restart_on, not {restart_on!r}")
+        variables = self._systems.variables(name, env or {})
         if not processes:
-            self._until_end.enter_context(separate_systems())
+            self._until_end.enter_context(self._systems.installed())
         machine = Machine(name, str(_FIRST_ADDRESS + len(processes)), variables)
         process = Process(main, machine, restart_on, loop, etcd.cluster.network, etcd._log)  # noqa: SLF001 # not API
         processes.append(process)
@@ -227,6 +225,7 @@ class AioVirtualEtcd:
             stack.enter_context(self._clocks.installed(loop))
             self._etcd._logs.begin_test(self._clocks.log_time)  # noqa: SLF001 # not API
             stack.enter_context(self._etcd._logs.recording(partial(_author, loop)))  # noqa: SLF001 # not API
+            stack.enter_context(loop.threads.keeping_order())
             stack.enter_context(self._until_end)
             return Program(loop, main()).run(overrun)
 
