@@ -61,6 +61,10 @@ class Page:
         self._ids = count(1)
         self.problems: list[str] = []  # errors that the page logged: exceptions and policy violations
 
+    @property
+    def debugging_port(self) -> int:
+        return self._socket.remote.port
+
     async def send(self, method: str, **parameters: Any) -> dict[str, Any]:
         """Send a command and return its result. Events that arrive first are checked for errors."""
         number = next(self._ids)
@@ -69,11 +73,14 @@ class Page:
             message = json.loads(await self._socket.get_message())
             if message.get("id") == number:
                 if "error" in message:
-                    text = message["error"]["message"]
+                    text = self._error_text(message)
                     raise (Navigated if _NAVIGATED.search(text) else PageError)(f"{method}: {text}")
                 result: dict[str, Any] = message["result"]
                 return result
             self._note(message)
+
+    def _error_text(self, message: dict[str, Any]) -> str:
+        return str(message["error"]["message"])
 
     def _note(self, message: dict[str, Any]) -> None:
         parameters = message.get("params", {})
@@ -88,6 +95,11 @@ class Page:
         for domain in ("Runtime", "Log", "Page"):
             await self.send(f"{domain}.enable")
         await self.send("Page.navigate", url=url)
+
+    async def preload(self, script: str) -> None:
+        """Run a script in each later document, before its own scripts."""
+        await self.send("Page.enable")
+        await self.send("Page.addScriptToEvaluateOnNewDocument", source=script)
 
     async def value(self, expression: str) -> Any:
         """Return the value of an expression."""
@@ -112,13 +124,19 @@ class Page:
         await self.wait(element)
         await self.value(f"{element}.scrollIntoView({{block: 'nearest'}})")
         place = await self.value(f"{element}.getBoundingClientRect().toJSON()")
-        x, y = place["x"] + place["width"] / 2, place["y"] + place["height"] / 2
+        await self._click_at(place["x"] + place["width"] / 2, place["y"] + place["height"] / 2, times)
+
+    async def _click_at(self, x: float, y: float, times: int) -> None:
         for number, kind in product(range(1, times + 1), ("mousePressed", "mouseReleased")):
             await self.send("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=number)
 
     async def write(self, text: str) -> None:
         """Replace the text of the focused element by typing."""
         await self.value("document.activeElement.select()")
+        await self.insert(text)
+
+    async def insert(self, text: str) -> None:
+        """Type over the selection."""
         await self.send("Input.insertText", text=text)
 
     async def press(self, key: str) -> None:
@@ -140,6 +158,15 @@ class Page:
         """Save a screenshot as a PNG file."""
         answer = await self.send("Page.captureScreenshot", format="png")
         await trio.Path(path).write_bytes(base64.b64decode(answer["data"]))
+
+
+@asynccontextmanager
+async def another_window(page: Page) -> AsyncIterator[Page]:
+    """Open a window of the same browser, which shares its connections. Unlike a second tab, it hides no other page."""
+    target = (await page.send("Target.createTarget", url="about:blank", newWindow=True))["targetId"]
+    url = f"ws://127.0.0.1:{page.debugging_port}/devtools/page/{target}"
+    async with open_websocket_url(url, max_message_size=1 << 26) as socket:
+        yield Page(socket)
 
 
 class Identity(NamedTuple):

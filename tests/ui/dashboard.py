@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
+
+import trio
 
 from tests.harness.servers import Server
 from tests.process.client import b64, call, text
@@ -13,6 +16,7 @@ from tests.ui.browser import Page, browsing, chromium
 
 VALUE = "document.querySelector('#value')"
 STATUS = "document.querySelector('.status')"
+NAME = "document.querySelector('#new-key')"
 SAVE = "document.querySelector('.key button.main:not([hidden])')"
 
 # `faults` maps a part of a request's URL or body to "hold" or "lose" for its response, or to "mute" to never send it.
@@ -32,13 +36,21 @@ _FAULTS = """{
 }"""
 
 
+Browser = Callable[[Path], AbstractAsyncContextManager[Page]]
+
+
+def in_chromium(profile: Path) -> AbstractAsyncContextManager[Page]:
+    return browsing(chromium(), profile)
+
+
 @asynccontextmanager
-async def dashboard(server: Server, folder: Path, place: str, faults: dict[str, str] = {}) -> AsyncIterator[Page]:  # noqa: B006 # only read
+async def dashboard(
+    server: Server, folder: Path, place: str, faults: dict[str, str] | None = None, *, browser: Browser = in_chromium
+) -> AsyncIterator[Page]:
     """Open `#/place`, and check at the end that the page threw no exception."""
-    async with browsing(chromium(), folder / "profile") as page:
+    async with browser(folder / "profile") as page:
         await page.look()
-        await page.send("Page.enable")
-        await page.send("Page.addScriptToEvaluateOnNewDocument", source=f"{_FAULTS}; faults = {json.dumps(faults)}")
+        await page.preload(f"{_FAULTS}; window.faults = {json.dumps(faults or {})}")
         await page.open(f"{server.client_url}/ui/#/{place}")
         yield page
         assert [one for one in page.problems if not one.startswith("Failed to load resource")] == []
@@ -46,6 +58,13 @@ async def dashboard(server: Server, folder: Path, place: str, faults: dict[str, 
 
 def texts(selector: str) -> str:
     return f"[...document.querySelectorAll({selector!r})].map(e => e.textContent)"
+
+
+def names(selector: str = ".keys .name") -> str:
+    """The displayed names, with each mark in square brackets."""
+    content = "node.data ?? [...node.childNodes].map(text).join('')"
+    text = f"(node) => node.localName === 'mark' ? `[${{node.textContent}}]` : {content}"
+    return f"(() => {{ const text = {text}; return [...document.querySelectorAll({selector!r})].map(text) }})()"
 
 
 def link(label: str) -> str:
@@ -73,12 +92,28 @@ async def fill(page: Page, value: str, field: str = VALUE) -> None:
     await page.write(value)
 
 
+async def find(page: Page, text: str, field: str = "search") -> None:
+    await fill(page, text, f"document.querySelector('#{field}')")
+    await page.press("Enter")
+
+
+async def lists(page: Page, expected: list[str]) -> None:
+    await page.wait(f"JSON.stringify({names()}) === JSON.stringify({json.dumps(expected)})")
+
+
+async def picture(page: Page, name: str, *, after_seconds: float = 0) -> None:
+    """Save a screenshot if $TRIOETCD_SCREENSHOTS names a folder, after waiting for the plots to fill."""
+    if folder := os.environ.get("TRIOETCD_SCREENSHOTS"):
+        await trio.sleep(after_seconds)
+        await page.screenshot(Path(folder) / f"{name}.png")
+
+
 async def replace(page: Page, old: str, new: str) -> None:
     """Select a part of the value, and type over it."""
     await page.wait(f"!{VALUE}.readOnly")
     start = f"{VALUE}.value.indexOf({json.dumps(old)})"
     await page.value(f"{VALUE}.focus(); {VALUE}.setSelectionRange({start}, {start} + {len(old)})")
-    await page.send("Input.insertText", text=new)
+    await page.insert(new)
 
 
 async def submit_login(page: Page, name: str, password: str) -> None:

@@ -76,6 +76,7 @@ async function run(seed) {
       if (isWrite) own.isPending = false;
       action();
     });
+    if (fate === 1 && isWrite) own.unconfirmed.add(meant.value);
     if (fate < 2) respond(() => reject(Object.assign(new Error("failed"), { isRefusal: fate === 0 })));
     if (fate === 0) return;
     network.push(() => { // a lost request can still be applied, even after its error was reported
@@ -106,6 +107,8 @@ async function run(seed) {
       own.seen = [...own.seen, String(latest?.revision ?? 0)];
       if (!own.isPending) Object.assign(own, { seen: own.seen.slice(-1), origin: shown });
     }
+    // The user knows the value of their own save, even if its response was lost.
+    if (latest && own.unconfirmed.has(textOf(latest.bytes))) own.seen.push(String(latest.revision));
     if (editor.status[1] === "Saved.") {
       count("saved");
       assert.ok(!own.isPending && own.saved?.value === own.value && own.heard <= own.saved.revision, '"Saved." is untrue');
@@ -115,7 +118,7 @@ async function run(seed) {
   function open(name) {
     tab?.editor.close();
     for (const [key, own] of tabs) if (!own.editor.isUnfinished || (key === "" && !own.editor.isNew)) tabs.delete(key);
-    tab = tabs.get(name) ?? { value: "", origin: "", seen: name ? [] : ["0"], heard: 0, stored: new Set() };
+    tab = tabs.get(name) ?? { value: "", origin: "", seen: name ? [] : ["0"], heard: 0, stored: new Set(), unconfirmed: new Set() };
     tab.editor ??= new Editor(name || choose(KEYS), { call: callFor(tab), onChange() {}, isNew: !name });
     tabs.set(name, tab);
     const [own, watch] = [tab, (watching = {})];

@@ -2,34 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import signal
-import subprocess
 from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.servers import Server, cluster_of, free_ports, lone_member, running
-from tests.harness.tiers import require
+from tests.harness.servers import Server, cluster_of, lone_member, running
 from tests.process.client import b64, call, put
 from tests.ui import browser
 from tests.ui.browser import chromium
-from tests.ui.dashboard import SAVE, VALUE, dashboard, fill, go, link, says, shows, stored, texts
+from tests.ui.dashboard import SAVE, VALUE, dashboard, fill, go, link, lists, says, shows, stored, texts
+from tests.ui.nginx import nginx
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 FAST_TIMEOUTS = "{ const real = setTimeout; setTimeout = (run, ms) => real(run, ms > 10_000 ? ms / 10 : ms) }"
-NGINX = """
-daemon off; master_process off; pid nginx.pid; error_log stderr;
-events {{}}
-http {{
-    access_log off;
-    client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path cgi; uwsgi_temp_path wsgi; scgi_temp_path scgi;
-    server {{
-        listen 127.0.0.1:{port};
-        location /tools/etcd/ {{ proxy_pass {url}/; }}
-    }}
-}}
-"""
 
 
 @pytest.fixture
@@ -73,8 +59,10 @@ async def test_a_silent_save_times_out_and_a_silent_watch_is_replaced(server: Se
         await page.click(SAVE)
         await says(page, "may or may not have been saved: no response within 15 s")
         await page.click(link("Discard my edit"))
-        await page.wait(f"""sent.filter((one) => one.includes('watch') && one.includes('"{b64("key")}"')).length > 1""")
+        await page.value("faults['v3/watch'] = 'mute'")
         put(server, "key", "second")
+        await page.wait(f"""sent.some((one) => one.includes('watch') && one.includes('"{b64("key")}"'))""")
+        await page.value("faults = {}")
         await shows(page, "second")
 
 
@@ -103,7 +91,6 @@ async def test_a_key_outside_the_listed_folder_updates(server: Server, tmp_path)
     put(server, "outside", "first")
     async with dashboard(server, tmp_path, "keys?prefix=folder/&key=outside") as page:
         await shows(page, "first")
-        await page.wait("sent.some((one) => one.includes('watch'))")
         put(server, "outside", "second")
         await shows(page, "second")
         call(server, "/v3/kv/deleterange", {"key": b64("outside")})
@@ -131,58 +118,64 @@ async def test_a_failed_read_of_the_history_is_not_a_compaction(server: Server, 
         assert await page.value(texts(".history code")) == ["c", "b"]
 
 
-async def test_different_keys_look_different(server: Server, tmp_path) -> None:
-    shown = {
-        "a b": "a b",
-        "a b ": "a b\\x20",
-        "a  b": "a\\x20\\x20b",
-        "caf\u00e9": "caf\u00e9",
-        "cafe\u0301": "cafe\\xcc\\x81",
-        "a\u3164": "a\\xe3\\x85\\xa4",
-        "a\ufe0f": "a\\xef\\xb8\\x8f",
-        "\u212a": "\\xe2\\x84\\xaa",
-        "a\u2010b": "a\\xe2\\x80\\x90b",
-        "p\u0430y": "p\\xd0\\xb0y",
-        "\u0441\u043e": "\\xd1\\x81\\xd0\\xbe",
-        "\u1100\u1161": "\u1100\\xe1\\x85\\xa1",
-    } | {name: name for name in ("\u0434\u043e\u043c", "\uac00", "漢字", "किताब", "x-\u05d0-1", "x-1-\u05d0")}
-    for key in shown:
-        put(server, key, key)
-    async with dashboard(server, tmp_path, "keys") as page:
-        await says(page, f"{len(shown)} keys", ".found")
-        assert await page.value(texts(".keys .name")) == [shown[key] for key in sorted(shown, key=str.encode)]
-        alef = "\N{HEBREW LETTER ALEF}"
-        letter, digit = await page.value(f"""(() => {{
-            const nodes = document.createNodeIterator({link(f"x-{alef}")}, NodeFilter.SHOW_TEXT);
-            const range = new Range();
-            return [..."{alef}1"].map((character) => {{
-                while (!nodes.referenceNode.data?.includes(character)) nodes.nextNode();
-                const at = nodes.referenceNode.data.indexOf(character);
-                range.setStart(nodes.referenceNode, at);
-                range.setEnd(nodes.referenceNode, at + 1);
-                return range.getBoundingClientRect().x;
-            }});
-        }})()""")
-        assert letter < digit
-        for at, key in enumerate(sorted(shown, key=str.encode)):
-            await page.click(f"document.querySelectorAll('.keys a')[{at}]")
-            await shows(page, key)
+async def test_a_stale_page_dims_a_draft_once(server: Server, tmp_path) -> None:
+    put(server, "key", "first")
+    async with dashboard(server, tmp_path, "keys?key=key") as page:
+        await fill(page, "draft")
+        server.kill()
+        await page.wait("document.querySelector('.stale .key.outdated') && document.querySelector('.keys.outdated')")
+        for element in ("#value", ".keys"):
+            around = f"[...document.querySelectorAll('{element}, :has({element})')]"
+            assert await page.value(f"{around}.filter((one) => getComputedStyle(one).opacity < 1).length") == 1
 
 
-async def test_a_search_finds_the_characters_that_are_displayed_as_escapes(server: Server, tmp_path) -> None:
-    for key in ("c:\\dir", "東\u3000京", "a\u200cb", "nul\0", "e3"):
-        put(server, key, key)
-    async with dashboard(server, tmp_path, "keys") as page:
-        for search, found in (
-            (":\\DIR", "c:\\\\dir"),
-            ("東\u3000京", "東\\xe3\\x80\\x80京"),
-            ("a\u200cb", "a\\xe2\\x80\\x8cb"),
-            ("l\\x00", "nul\\x00"),
-            ("e3", "e3"),
+@pytest.mark.parametrize(
+    ("search", "found"), [("", "250 keys, showing the first 200 rows"), ("f", "The first 200 matching keys")]
+)
+async def test_later_keys_take_the_place_of_deleted_ones(server: Server, tmp_path, search: str, found: str) -> None:
+    keys = [f"f/{number:03}" for number in range(500)]
+    for start in range(0, len(keys), 100):
+        call(server, "/v3/kv/txn", {"success": [{"request_put": {"key": b64(key)}} for key in keys[start:][:100]]})
+    async with dashboard(server, tmp_path, f"keys?prefix=f/&search={search}") as page:
+        await lists(page, keys[:200])
+        call(server, "/v3/kv/deleterange", {"key": b64("f/"), "range_end": b64("f/250")})
+        await lists(page, keys[250:450])
+        assert await page.value(texts(".found")) == [found]
+        if not search:
+            call(server, "/v3/kv/deleterange", {"key": b64("f/440"), "range_end": b64("f0")})
+            await page.wait(f"{texts('.found')}[0] === '190 keys' && !{link('Show more')}")
+
+
+async def test_a_page_continues_after_its_revision_was_compacted(server: Server, tmp_path) -> None:
+    put(server, "key", "first")
+    async with dashboard(server, tmp_path, "keys?key=key") as page:
+        await shows(page, "first")
+        await page.value("faults['ui/overview'] = 'hold'")
+        await page.wait("held.length")
+        revisions = [put(server, key, "second") for key in ("key", "other")]
+        call(server, "/v3/kv/compaction", {"revision": revisions[1]})
+        await page.value("faults = {}; held.pop()()")
+        await shows(page, "second")
+        await lists(page, ["key", "other"])
+
+
+async def test_every_address_shows_a_view_or_says_that_there_is_none(server: Server, tmp_path) -> None:
+    put(server, "why?", "because")
+    async with dashboard(server, tmp_path, "constructor") as page:
+        await says(page, "There is no view", "main")
+        for place, words in (
+            *((name, "There is no view") for name in ("__proto__", "toString", "nothing", "keys/a", "%", "/")),
+            ("keys?key=why?", "Version 1"),
+            ("keys?prefix=%&search=%ff%&&=&__proto__", "0 matching keys"),
+            ("keys?from=z&to=a", "1 key"),
+            ("keys?prefix=%0a/%00/%ff&key=%00", "does not exist"),
+            ("leases?id=%ff", "hexadecimal digits"),
+            ("leases?id=ffffffffffffffff", "expired or revoked"),
+            ("", "up for"),
         ):
-            await fill(page, search, "document.querySelector('#search')")
-            await page.press("Enter")
-            await page.wait(f"{texts('.keys .name')}.join() === {json.dumps(found)}")
+            await go(page, "tasks")
+            await go(page, place)
+            await says(page, words, "main")
 
 
 async def test_a_learner_points_to_the_voters(server: Server, tmp_path) -> None:
@@ -203,11 +196,8 @@ async def test_a_learner_points_to_the_voters(server: Server, tmp_path) -> None:
 
 @pytest.fixture
 def proxy_port(server: Server, tmp_path) -> Iterator[int]:
-    (port,) = free_ports(1)
-    (tmp_path / "nginx.conf").write_text(NGINX.format(port=port, url=server.client_url))
-    with subprocess.Popen([require("nginx"), "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr"]) as nginx:
+    with nginx(server, tmp_path) as port:
         yield port
-        nginx.terminate()
 
 
 @pytest.mark.parametrize("host", ["localhost", "proxy.example"])

@@ -3,31 +3,59 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import b64, call, put
 from tests.ui.browser import chromium
-from tests.ui.dashboard import SAVE, STATUS, VALUE, dashboard, fill, go, link, replace, says, shows, stored, texts
+from tests.ui.dashboard import (
+    NAME,
+    SAVE,
+    STATUS,
+    VALUE,
+    dashboard,
+    fill,
+    go,
+    in_chromium,
+    link,
+    picture,
+    replace,
+    says,
+    shows,
+    stored,
+    texts,
+)
+from tests.ui.firefox import firefox, in_firefox
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
-NAME = "document.querySelector('#new-key')"
 UNWATCHED = {"v3/watch": "mute"}
 
 
+@pytest.fixture(scope="module", params=["chromium", "firefox"])
+def browser(request):
+    require, start = {"chromium": (chromium, in_chromium), "firefox": (firefox, in_firefox)}[request.param]
+    require()  # Skips the tests before the member starts.
+    return start
+
+
 @pytest.fixture(scope="module")
-def server(tmp_path_factory) -> Iterator[Server]:
-    chromium()  # Skips the tests before the member starts.
+def server(browser, tmp_path_factory) -> Iterator[Server]:
     member = lone_member("trioetcd", tmp_path_factory.mktemp("ui"), extra=["--enable-ui"])
     with running(member):
         yield member
 
 
+@pytest.fixture
+def visit(browser, server: Server, tmp_path):
+    return partial(dashboard, server, tmp_path, browser=browser)
+
+
 @pytest.mark.parametrize("detour", ["none", "reopen", "format", "unwatched"])
-async def test_only_overwrite_replaces_another_clients_change(server: Server, tmp_path, detour: str) -> None:
+async def test_only_overwrite_replaces_another_clients_change(server: Server, visit, detour: str) -> None:
     put(server, detour, "first")
-    async with dashboard(server, tmp_path, f"keys?key={detour}", UNWATCHED if detour == "unwatched" else {}) as page:
+    async with visit(f"keys?key={detour}", UNWATCHED if detour == "unwatched" else {}) as page:
         await shows(page, "first")
         await fill(page, "mine")
         if detour == "reopen":
@@ -44,15 +72,15 @@ async def test_only_overwrite_replaces_another_clients_change(server: Server, tm
         await page.click(SAVE, times=2)
         await page.wait(f"/^(Saved|Not saved)/.test({STATUS}.textContent)")
         assert stored(server, detour) == "theirs"
-        assert await page.value(texts(".conflict pre")) == ["theirs", "mine"]
+        assert await page.value(texts(".conflict .diff > *")) == ["- theirs", "+ mine"]
         await page.click(link("Overwrite their value"))
         await says(page, "Saved.")
         assert stored(server, detour) == "mine"
 
 
-async def test_overwrite_applies_only_to_the_value_beside_it(server: Server, tmp_path) -> None:
+async def test_overwrite_applies_only_to_the_value_beside_it(server: Server, visit) -> None:
     put(server, "again", "first")
-    async with dashboard(server, tmp_path, "keys?key=again") as page:
+    async with visit("keys?key=again") as page:
         await shows(page, "first")
         await fill(page, "mine")
         put(server, "again", "second")
@@ -61,15 +89,15 @@ async def test_overwrite_applies_only_to_the_value_beside_it(server: Server, tmp
         await says(page, "changed again", ".conflict")
         assert await page.value(f"{link('Overwrite')}.disabled")
         await page.click(link("Show the latest value"), times=2)
-        assert await page.value(texts(".conflict pre")) == ["third", "mine"]
+        assert await page.value(texts(".conflict .diff > *")) == ["- third", "+ mine"]
         await page.click(link("Discard my edit"))
         await shows(page, "third")
     assert stored(server, "again") == "third"
 
 
-async def test_a_double_click_does_not_delete(server: Server, tmp_path) -> None:
+async def test_a_double_click_does_not_delete(server: Server, visit) -> None:
     put(server, "double", "first")
-    async with dashboard(server, tmp_path, "keys?key=double") as page:
+    async with visit("keys?key=double") as page:
         await shows(page, "first")
         await page.click(link("Delete"), times=2)
         assert await page.value("sent.filter((one) => /txn|deleterange/.test(one))") == []
@@ -81,9 +109,9 @@ async def test_a_double_click_does_not_delete(server: Server, tmp_path) -> None:
 
 
 @pytest.mark.parametrize("faults", [{}, UNWATCHED], ids=["watched", "unwatched"])
-async def test_a_change_stops_a_deletion(server: Server, tmp_path, faults: dict[str, str]) -> None:
+async def test_a_change_stops_a_deletion(server: Server, visit, faults: dict[str, str]) -> None:
     put(server, "doomed", "first")
-    async with dashboard(server, tmp_path, "keys?key=doomed", faults) as page:
+    async with visit("keys?key=doomed", faults) as page:
         await shows(page, "first")
         await page.click(link("Delete"))
         put(server, "doomed", "theirs")
@@ -104,9 +132,9 @@ async def test_a_change_stops_a_deletion(server: Server, tmp_path, faults: dict[
     ],
     ids=["json", "crlf", "mixed"],
 )
-async def test_only_the_edited_bytes_change(server: Server, tmp_path, before: str, typed: str, after: str) -> None:
+async def test_only_the_edited_bytes_change(server: Server, visit, before: str, typed: str, after: str) -> None:
     put(server, "bytes", before)
-    async with dashboard(server, tmp_path, "keys?key=bytes") as page:
+    async with visit("keys?key=bytes") as page:
         await page.wait(f"{VALUE}.value.includes('80')")
         await replace(page, "80", typed)
         await page.click(SAVE)
@@ -114,10 +142,10 @@ async def test_only_the_edited_bytes_change(server: Server, tmp_path, before: st
     assert stored(server, "bytes") == after
 
 
-async def test_a_lease_survives_a_save_and_is_not_dropped_silently(server: Server, tmp_path) -> None:
+async def test_a_lease_survives_a_save_and_is_not_dropped_silently(server: Server, visit) -> None:
     lease = call(server, "/v3/lease/grant", {"TTL": "600"})["ID"]
     call(server, "/v3/kv/put", {"key": b64("leased"), "value": b64("first"), "lease": lease})
-    async with dashboard(server, tmp_path, "keys?key=leased") as page:
+    async with visit("keys?key=leased") as page:
         await shows(page, "first")
         await fill(page, "second")
         await page.click(SAVE)
@@ -136,9 +164,9 @@ async def test_a_lease_survives_a_save_and_is_not_dropped_silently(server: Serve
     assert stored(server, "leased") == "third"
 
 
-async def test_a_new_key_is_checked_under_each_name(server: Server, tmp_path) -> None:
+async def test_a_new_key_is_checked_under_each_name(server: Server, visit) -> None:
     call(server, "/v3/kv/txn", {"success": [{"request_put": {"key": b64(f"new/{one}")}} for one in "ab"]})
-    async with dashboard(server, tmp_path, "keys?new=") as page:
+    async with visit("keys?new=") as page:
         await fill(page, "mine")
         for name, status in (("new/a", "already exists"), ("new/b", "already exists"), ("new/c", "Saved.")):
             await fill(page, name, NAME)
@@ -150,8 +178,8 @@ async def test_a_new_key_is_checked_under_each_name(server: Server, tmp_path) ->
     assert [stored(server, f"new/{one}") for one in "abc"] == ["", "", "mine"]
 
 
-async def test_the_draft_of_a_new_key_survives_navigation(server: Server, tmp_path) -> None:
-    async with dashboard(server, tmp_path, "keys?new=") as page:
+async def test_the_draft_of_a_new_key_survives_navigation(server: Server, visit) -> None:
+    async with visit("keys?new=") as page:
         await fill(page, "draft/name", NAME)
         await fill(page, "draft")
         for place in ("cluster", "keys?prefix=elsewhere/", "keys?key=other"):
@@ -164,10 +192,10 @@ async def test_the_draft_of_a_new_key_survives_navigation(server: Server, tmp_pa
         assert unfinished == ["New key"]
 
 
-async def test_an_old_version_replaces_a_draft_only_after_a_confirmation(server: Server, tmp_path) -> None:
+async def test_an_old_version_replaces_a_draft_only_after_a_confirmation(server: Server, visit) -> None:
     for value in ("old", "current"):
         put(server, "past", value)
-    async with dashboard(server, tmp_path, "keys?key=past") as page:
+    async with visit("keys?key=past") as page:
         await page.wait(f"{texts('.history code')}.length === 2")
         await fill(page, "draft")
         await page.click("document.querySelector('.history li:last-child button')", times=2)
@@ -178,9 +206,9 @@ async def test_an_old_version_replaces_a_draft_only_after_a_confirmation(server:
     assert stored(server, "past") == "old"
 
 
-async def test_saved_is_shown_only_while_it_is_true(server: Server, tmp_path) -> None:
+async def test_saved_is_shown_only_while_it_is_true(server: Server, visit) -> None:
     put(server, "true", "first")
-    async with dashboard(server, tmp_path, "keys?key=true", UNWATCHED) as page:
+    async with visit("keys?key=true", UNWATCHED) as page:
         await shows(page, "first")
         await fill(page, "second")
         await page.click(SAVE)
@@ -211,10 +239,10 @@ async def test_saved_is_shown_only_while_it_is_true(server: Server, tmp_path) ->
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
-async def test_a_slow_result_stays_with_its_key(server: Server, tmp_path, is_refused: bool) -> None:
+async def test_a_slow_result_stays_with_its_key(server: Server, visit, is_refused: bool) -> None:
     for key in ("slow", "next"):
         put(server, key, key)
-    async with dashboard(server, tmp_path, "keys?key=slow", UNWATCHED | {"kv/txn": "hold"}) as page:
+    async with visit("keys?key=slow", UNWATCHED | {"kv/txn": "hold"}) as page:
         await shows(page, "slow")
         await fill(page, "mine")
         if is_refused:
@@ -230,3 +258,65 @@ async def test_a_slow_result_stays_with_its_key(server: Server, tmp_path, is_ref
         await shows(page, "mine")
         await says(page, "Not saved" if is_refused else "")
     assert stored(server, "slow") == ("theirs" if is_refused else "mine")
+
+
+@pytest.mark.parametrize("separator", ["\n", " "], ids=["lines", "line"])
+async def test_a_conflict_on_a_long_value_shows_what_differs(server: Server, visit, separator: str, request) -> None:
+    value = separator.join(f"setting-{number:03} = default" for number in range(300))
+    put(server, "long", value)
+    async with visit("keys?key=long") as page:
+        await shows(page, value)
+        await replace(page, "250 = default", "250 = mine")
+        put(server, "long", value.replace("250 = default", "250 = theirs"))
+        await says(page, "theirs", ".conflict")
+        await page.value(f"{link('Overwrite')}.scrollIntoView()")
+        await picture(page, f"conflict-{request.node.callspec.id}")
+        for word in ("theirs", "mine"):
+            assert await page.value(IS_IN_VIEW % word), word
+
+
+IS_IN_VIEW = """((word) => {
+    const nodes = document.createNodeIterator(document.querySelector(".conflict"), NodeFilter.SHOW_TEXT);
+    while (!nodes.nextNode().data.includes(word));
+    const [node, range] = [nodes.referenceNode, new Range()];
+    range.setStart(node, node.data.indexOf(word));
+    range.setEnd(node, node.data.indexOf(word) + 1);
+    const { x, y, width, height } = range.getBoundingClientRect();
+    return document.elementFromPoint(x + width / 2, y + height / 2) === node.parentElement;
+})("%s")"""
+
+
+async def test_an_abandoned_name_is_forgotten(server: Server, visit) -> None:
+    async with visit("keys?prefix=one/&new=") as page:
+        await fill(page, "one/abandoned", NAME)
+        await page.click(link("Close"))
+        await go(page, "keys?prefix=two/")
+        await page.click(link("New key"))
+        assert await page.wait(f"{NAME}.value") == "two/"
+        await fill(page, "two/abandoned", NAME)
+        await go(page, "keys?prefix=three/&new=")
+        assert await page.value(f"{NAME}.value") == "three/"
+
+
+@pytest.mark.parametrize("last", ["mine", "mine, continued"])
+@pytest.mark.parametrize("is_new", [True, False])
+async def test_a_save_whose_response_was_lost_is_no_conflict(server: Server, visit, is_new: bool, last: str) -> None:
+    key = f"lost-{is_new}-{len(last)}"
+    if not is_new:
+        put(server, key, "first")
+    async with visit(
+        f"keys?prefix={key}&new=" if is_new else f"keys?key={key}", UNWATCHED | {"kv/txn": "lose"}
+    ) as page:
+        await fill(page, "mine")
+        await page.click(SAVE)
+        await says(page, "may or may not have been saved")
+        await page.value("delete faults['kv/txn']")
+        await fill(page, last)
+        await page.click(SAVE)
+        await says(page, "has had this value since" if last == "mine" else "your earlier save did succeed")
+        await page.wait(f"location.hash.endsWith('key={key}') && document.querySelector('.history li')")
+        assert await page.value("document.querySelector('.conflict').hidden")
+        if last != "mine":
+            await page.click(SAVE)
+            await says(page, "Saved.")
+    assert stored(server, key) == last

@@ -44,6 +44,11 @@ def test_writes_replace_only_seen_versions_change_only_edited_bytes_and_are_repo
         ("keepLineEnds(this.draft.text, typed, caret, this.lineEnd)", "typed", "bytes that were not edited"),
         ('this.isEdited ? ["warn", "Unsaved changes."] : this.note', "this.note", '"Saved." is untrue'),
         ("(this.isEdited && !isStored)", "false", "a draft was lost"),
+        (
+            "isOwn = this.unconfirmed.some((bytes) => isEqual(bytes, latest?.bytes))",
+            "isOwn = this.unconfirmed.length",
+            "unseen revision",
+        ),
     ],
 )
 def test_the_model_finds_a_planted_bug(folder: Path, correct: str, planted: str, finding: str) -> None:

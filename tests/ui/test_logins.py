@@ -150,3 +150,18 @@ async def test_a_jwt_that_a_change_of_permissions_outdates_leads_to_a_new_login(
             await page.wait(f"{VALUE}.value === 'shop' && !{VALUE}.readOnly")
             as_root(server, m.AuthUserDeleteRequest("ann"))
             await says(page, "Not logged in", "#state")
+
+
+async def test_a_user_with_one_prefix_sees_the_lease_of_their_key(server: Server, tmp_path) -> None:
+    for lease, keys in ((1, [b"app/own"]), (2, [b"app/shared", b"secret"])):
+        as_root(server, m.LeaseGrantRequest(ID=lease, TTL=600))
+        for key in keys:
+            as_root(server, m.PutRequest(key=key, lease=lease))
+    async with dashboard(server, tmp_path, "leases") as page:
+        await log_in(page, "ann", "a")
+        await says(page, "follow the link of a key", "main")
+        for key, words in (("own", "left of 10 min, 1 key"), ("shared", "left of 10 min. Its keys are not listed")):
+            await go(page, f"keys?prefix=app/&key=app/{key}")
+            await page.click(link("000000"))
+            await says(page, words, ".side")
+            assert await page.value("!/denied|secret/.test(document.body.innerText)")

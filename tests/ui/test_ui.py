@@ -1,25 +1,22 @@
 """The /ui dashboard in a real browser, against three members under load.
 
-`TRIOETCD_SCREENSHOTS=docs/images pytest tests/ui` regenerates the screenshots in the docs.
+`TRIOETCD_SCREENSHOTS=docs/images pytest tests/ui/test_ui.py` regenerates the screenshots in the docs.
 """
 
 from __future__ import annotations
 
 import itertools
-import os
 import threading
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-import trio
 import trustme
 
 from tests.harness.certificates import issue_for_days
 from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import Refused, b64, call, everything, put
-from tests.ui.browser import Page, browsing, chromium
-from tests.ui.dashboard import enable_auth, fill, link, log_in, texts
+from tests.ui.browser import browsing, chromium
+from tests.ui.dashboard import enable_auth, fill, link, log_in, picture, texts
 from trioetcd import __version__
 from trioetcd.api import messages as m
 from trioetcd.client import blocking
@@ -57,13 +54,6 @@ def load(cluster: list[Server]) -> Iterator[None]:
     stop.set()
     for writer in writers:
         writer.join()
-
-
-async def picture(page: Page, name: str, *, after_seconds: float = 0) -> None:
-    """Save a screenshot for the docs if requested, after waiting for the plots to fill."""
-    if folder := os.environ.get("TRIOETCD_SCREENSHOTS"):
-        await trio.sleep(after_seconds)
-        await page.screenshot(Path(folder) / f"{name}.png")
 
 
 async def test_the_ui_finds_edits_and_watches_keys_and_shows_a_member_failure(
@@ -138,23 +128,26 @@ async def test_the_ui_shows_and_edits_binary_keys_and_values_without_loss(cluste
     async with browsing(chromium(), tmp_path) as page:
         await page.look(width=400, height=800, theme="dark")
         await page.open(f"http://127.0.0.1:{server.client_port}/ui/#/keys")
-        await page.click(
-            "[...document.querySelectorAll('.keys a')].find(a => a.textContent.startsWith('b\\\\x00\\\\xff'))"
-        )
+        await page.click("[...document.querySelectorAll('.keys a')].find(a => a.textContent.startsWith('b00FF'))")
         assert await page.wait("document.querySelector('#value').value") == "00 01 0d ff"
         await fill(page, "00 01 0d fe")
         await page.click("document.querySelector('.key button.main')")
         await page.wait("document.querySelector('.status').textContent === 'Saved.'")
         assert call(server, "/v3/kv/range", {"key": "YgD/XA=="})["kvs"][0]["value"] == "AAEN/g=="
         lost = await page.value("""(async () => {
-            const { showKey, parseKey, toHex, parseHex, asText, fromText } = await import("./bytes.js");
+            const { nameOf, fromName, toHex, parseHex, asText, fromText } = await import("./bytes.js");
+            const { addressOf, parseAddress } = await import("./address.js");
+            const { keyName } = await import("./names.js");
             const random = (length) => crypto.getRandomValues(new Uint8Array(length));
             const samples = Array.from({ length: 3000 }, (_, n) => random(n % 12));
-            samples.push(...["\\\\x41", "a\\\\", "\\u202eabc", "é 漢 😀", "\\ufeffx", " "].map(fromText));
+            samples.push(...["\\\\x41", "a\\\\", "\\u202eabc", "é 漢 😀", "\\ufeffx", " ", "%41+&=?#"].map(fromText));
             return samples.filter((one) => {
                 const text = asText(one);
-                const copies = [parseKey(showKey(one)), parseHex(toHex(one)), text === null ? one : fromText(text)];
-                return copies.some((copy) => copy.join() !== one.join()) || /[\\p{C}]/u.test(showKey(one));
+                const address = new URL(addressOf("keys", { key: nameOf(one) }), location).hash;
+                const linked = fromName(parseAddress(address)[1].get("key"));
+                const shown = keyName(nameOf(one)).textContent;
+                const copies = [linked, parseHex(toHex(one)), text === null ? one : fromText(text)];
+                return copies.some((copy) => copy.join() !== one.join()) || /[\\p{Cc}\\p{Cs}\\p{Bidi_C}]/u.test(shown);
             }).length;
         })()""")
         assert lost == 0

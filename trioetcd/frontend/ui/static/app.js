@@ -1,5 +1,6 @@
 // The application shell: routing, cluster status, login and theme.
 
+import { parseAddress } from "./address.js";
 import { ApiError, hasToken, isDenied, login, logout, ownMember } from "./api.js";
 import { ClientsView } from "./clients.js";
 import { ClusterView, certificateNotice, lostQuorum, quorumNotice, standbyNotice, summary } from "./cluster.js";
@@ -11,6 +12,7 @@ import { TasksView } from "./tasks.js";
 
 const find = (id) => document.getElementById(id);
 const views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
+const NO_VIEW = { title: "Not found", element: h("p", { class: "panel" }, "There is no view at this address. Choose one above.") };
 const main = find("main");
 let showing = null; // an AbortController for the current view's requests
 let polling = null; // an AbortController for the overview's requests
@@ -32,14 +34,10 @@ const LEARNER = "This member is a learner, which serves no keys, leases or login
 
 const CERTIFICATE_HINT = " A client certificate logs you in if it names an existing user and the member runs with --ui-cert-auth.";
 
-function route() {
-  const [name, query] = location.hash.replace(/^#\/?/, "").split("?");
-  return [views[name] ? name : "cluster", new URLSearchParams(query)];
-}
-
 function show() {
-  const [name, query] = route();
-  const view = views[name];
+  const [path, query] = parseAddress(location.hash);
+  const name = path || "cluster";
+  const view = Object.hasOwn(views, name) ? views[name] : NO_VIEW;
   for (const link of document.querySelectorAll("nav a")) {
     if (link.hash === `#/${name}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");

@@ -5,79 +5,29 @@ const PREVIEW_CHARACTERS = 120;
 const encoder = new TextEncoder();
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-export function fromBase64(text = "") {
-  return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
-}
+const fromBinary = (text) => Uint8Array.from(text, (character) => character.charCodeAt(0));
 
-export function toBase64(bytes) {
+/** One character for each byte. */
+export function toBinary(bytes) {
   let text = "";
   for (let at = 0; at < bytes.length; at += 0x8000) text += String.fromCharCode(...bytes.subarray(at, at + 0x8000));
-  return btoa(text);
+  return text;
 }
+
+export const fromBase64 = (text = "") => fromBinary(atob(text));
+export const toBase64 = (bytes) => btoa(toBinary(bytes));
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
-const escaped = (bytes) => Array.from(bytes, (byte) => `\\x${hex(byte)}`).join("");
 
-// Invisible or misleading characters: controls, bidirectional marks, unusual spaces, fillers and variation selectors.
-const INVISIBLE = /[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
-// Dashes, slashes, colons and Latin letters that fonts draw like ASCII.
-const LIKE_ASCII = /[\u2010-\u2015\u2212\u2044\u2215\u2236\ua789\u01c0\u01c3\u0251\u0261]/;
-// Greek and Cyrillic letters that fonts draw like Latin ones.
-const LIKE_LATIN = /[ΑΒΕΖΗΙΚΜΝΟΡΤΥΧοϲϳνЅІЈАВЕКМНОРСТУХаеорсухѕіјһӀӏԁԚԛԜԝЁёЇї]/;
-
-/** Format a key as one line, with `\\` for a backslash, and `\x00` for a byte that is invisible or imitates another. */
-export function showKey(bytes) {
-  if (bytes.every((byte) => byte > 0x20 && byte < 0x7f && byte !== 0x5c)) return strict.decode(bytes); // the usual case
-  const characters = [];
-  for (let at = 0; at < bytes.length; ) {
-    const part = bytes.subarray(at, at + lengthAt(bytes, at));
-    characters.push(decodeOne(part) ?? escaped(part));
-    at += part.length;
-  }
-  let cluster = ""; // the last letter with its accents
-  const shown = characters.map((character, at) => {
-    if (character === " ") {
-      cluster = "";
-      return (characters[at - 1] ?? " ") === " " || (characters[at + 1] ?? " ") === " " ? "\\x20" : " ";
-    }
-    const joined = cluster + character;
-    const isMisleading = INVISIBLE.test(character) || joined.normalize() !== joined || imitatesAscii(character);
-    if (!isMisleading) cluster = /\p{M}/u.test(character) ? joined : character;
-    return isMisleading ? escaped(fromText(character)) : character === "\\" ? "\\\\" : character;
-  });
-  return shown.join("").replace(/\p{L}+/gu, showWord);
+/** Decode the name of a key. Each byte that is not UTF-8 becomes a lone surrogate, as in Python's `surrogateescape`. */
+export function nameOf(bytes) {
+  return decodeOne(bytes) ?? toBinary(bytes).replace(/[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[\x80-\xff]/g,
+    (part) => decodeOne(fromBinary(part)) ?? String.fromCharCode(...Array.from(fromBinary(part), (byte) => 0xdc00 + byte)));
 }
 
-/** Full-width forms are also compatible with ASCII, but they look different. */
-function imitatesAscii(character) {
-  return LIKE_ASCII.test(character) || (/[^\0-\x7f\uff00-\uffef]/.test(character) && /^[ -~]+$/.test(character.normalize("NFKC")));
-}
-
-/** Escape the letters that look Latin, unless the rest of the word shows that it is Greek or Cyrillic. */
-function showWord(word) {
-  if (!LIKE_LATIN.test(word)) return word;
-  const scripts = [/\p{sc=Latin}/u, /\p{sc=Greek}/u, /\p{sc=Cyrillic}/u].filter((script) => script.test(word));
-  const isEvident = scripts.length === 1 && [...word].some((letter) => scripts[0].test(letter) && !LIKE_LATIN.test(letter));
-  return isEvident ? word : word.replace(new RegExp(LIKE_LATIN, "g"), (letter) => escaped(fromText(letter)));
-}
-
-/** The inverse of `showKey`. */
-export function parseKey(text) {
-  const parts = [];
-  const pattern = /\\x([0-9a-fA-F]{2})|\\\\|[^\\]+|\\/g;
-  for (const [whole, byte] of text.matchAll(pattern)) {
-    if (byte !== undefined) parts.push(parseInt(byte, 16));
-    else if (whole === "\\\\") parts.push(0x5c);
-    else parts.push(...encoder.encode(whole));
-  }
-  return Uint8Array.from(parts);
-}
-
-function lengthAt(bytes, at) {
-  const first = bytes[at];
-  const length = first < 0x80 ? 1 : first >= 0xf0 ? 4 : first >= 0xe0 ? 3 : first >= 0xc0 ? 2 : 1;
-  return decodeOne(bytes.subarray(at, at + length)) === null ? 1 : length;
-}
+/** The inverse of `nameOf`. */
+export const fromName = (name) =>
+  Uint8Array.from(name.split(/(\p{Cs})/u).flatMap((part, at) => (at % 2 ? part.charCodeAt(0) - 0xdc00 : [...encoder.encode(part)])));
 
 function decodeOne(bytes) {
   try {

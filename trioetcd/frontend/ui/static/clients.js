@@ -24,7 +24,7 @@ export class ClientsView {
     this.title = "Clients";
     this.found = h("p", { class: "found", role: "status" });
     this.failure = h("p", { class: "failure", role: "alert" });
-    this.rows = h("tbody");
+    this.rows = h("tbody", { translate: false });
     this.element = h("div", { class: "panel clients" }, h("h3", {}, "Clients of this member"), this.found, this.failure,
       h("table", {}, h("thead", {}, h("tr", {}, ...COLUMNS.map(([title]) => h("th", { scope: "col" }, title)))), this.rows));
   }

@@ -41,11 +41,6 @@ export function setValue(field, value) {
   if (document.activeElement === field) field.setSelectionRange(selectionStart, selectionEnd);
 }
 
-/** The nodes of a key's name. Right-to-left words are isolated, or they would change places with their neighbors. */
-export function keyName(shown) {
-  return shown.split(/([\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc]+)/).map((part, at) => (at % 2 ? h("bdi", {}, part) : part));
-}
-
 /** Make a list's children match `names`. Existing elements are reused, which preserves focus and scroll position. */
 export function reconcile(list, names, make) {
   const known = new Map(Array.from(list.children, (element) => [element.dataset.name, element]));

@@ -3,7 +3,7 @@
 // A version is an object from `versionOf`, null if the key does not exist, or undefined if that is not known.
 // Every write is conditional on a version that was displayed: `base` for Save and Delete, and `theirs` for Overwrite.
 
-import { asText, compare, fromBase64, fromText, keepLineEnds, parseHex, parseKey, showKey, toBase64, toHex } from "./bytes.js";
+import { asText, compare, fromBase64, fromName, fromText, keepLineEnds, parseHex, toBase64, toHex } from "./bytes.js";
 import { compactJson, indentJson, isJson } from "./json.js";
 
 const EMPTY = new Uint8Array();
@@ -29,7 +29,7 @@ function draftOf(bytes, wanted) {
 }
 
 export class Editor {
-  /** `name` is the key as `showKey` formats it. A new key can be renamed until it is created. */
+  /** `name` is the key as `nameOf` decodes it. A new key can be renamed until it is created. */
   constructor(name, { call, onChange, isNew = false }) {
     Object.assign(this, { name, call, onChange, isNew });
     this.base = isNew ? null : undefined; // the version that the edit began from; only `settle` moves it past a draft
@@ -37,6 +37,7 @@ export class Editor {
     this.latest = this.base;
     this.latestAt = 0n; // the store's revision when `latest` was current, which orders responses and events
     this.request = null; // "Saving…" or "Deleting…" while a write is in flight
+    this.unconfirmed = []; // the values of the saves since `base` whose responses were lost
     this.theirs = undefined; // the conflicting version on display; only the user replaces it with a newer one
     this.question = null; // { action: "delete" | "restore", version } until the user confirms it
     this.note = null; // [severity, text] about the last action or change
@@ -45,7 +46,7 @@ export class Editor {
   }
 
   get key() {
-    return parseKey(this.name);
+    return fromName(this.name);
   }
 
   /** The draft as a text area holds it. */
@@ -151,13 +152,13 @@ export class Editor {
   /** Change the name of a new key. Nothing that was known about the previous name applies to it. */
   rename(name) {
     if (!this.isNew || this.request) return;
-    Object.assign(this, { name, latest: null, latestAt: 0n, theirs: undefined });
+    Object.assign(this, { name, latest: null, latestAt: 0n, theirs: undefined, unconfirmed: [] });
     this.edit(this.draft);
   }
 
   discard() {
     if (this.request) return;
-    this.theirs = undefined;
+    Object.assign(this, { theirs: undefined, unconfirmed: [] });
     if (this.isNew) this.latest = null;
     this.base = this.latest;
     this.edit(draftOf(this.base?.bytes ?? EMPTY, this.wanted));
@@ -255,19 +256,23 @@ export class Editor {
     const { base, latest } = this;
     if (isSame(base, latest)) return;
     const isStored = isEqual(this.draft.bytes, latest?.bytes);
-    if (this.isNew || (this.isEdited && !isStored)) {
+    const isOwn = this.unconfirmed.some((bytes) => isEqual(bytes, latest?.bytes));
+    if (isOwn) this.isNew = false;
+    if (isOwn && this.isEdited && !isStored) {
+      Object.assign(this, { base: latest, theirs: undefined, unconfirmed: [], note: null });
+    } else if (this.isNew || (this.isEdited && !isStored)) {
       if (!this.hasConflict) this.theirs = latest;
     } else {
-      if (base !== undefined) this.note = ["", this.describeChange()];
+      if (base !== undefined) this.note = ["", this.describeChange(isOwn && isStored)];
       if (!isStored || this.draft.format !== this.wanted) this.draft = draftOf(latest?.bytes ?? EMPTY, this.wanted);
-      Object.assign(this, { base: latest, theirs: undefined });
+      Object.assign(this, { base: latest, theirs: undefined, unconfirmed: [] });
     }
     if (this.question?.action === "delete") Object.assign(this, { question: null, note: ["bad", "Not deleted: the key has changed."] });
   }
 
-  describeChange() {
+  describeChange(isOwn) {
     if (!this.latest) return this.base.lease ? "The key was deleted, or its lease ended." : "The key was deleted.";
-    return `${this.isEdited ? "The key has had this value since" : "Changed at"} revision ${this.latest.revision.toLocaleString("en")}.`;
+    return `${isOwn || this.isEdited ? "The key has had this value since" : "Changed at"} revision ${this.latest.revision.toLocaleString("en")}.`;
   }
 
   /** Store a draft, or delete the key if it is null, provided that the key is still at the `expected` version. */
@@ -287,18 +292,20 @@ export class Editor {
     } catch (error) {
       this.request = null;
       this.note = ["bad", error.isRefusal ? `Not ${done}: ${error.message}` : `The key may or may not have been ${done}: ${error.message}`];
+      if (sent && !error.isRefusal) this.unconfirmed.push(sent.bytes);
       this.observe(this.latest, this.latestAt);
       return;
     }
     this.request = null;
     const found = versionOf(reply.responses.at(-1).response_range.kvs?.[0]);
     if (reply.succeeded) {
-      Object.assign(this, { base: found && { ...found, bytes: sent.bytes }, theirs: undefined, isNew: false, name: showKey(this.key) });
+      Object.assign(this, { base: found && { ...found, bytes: sent.bytes }, theirs: undefined, isNew: false, unconfirmed: [] });
       if (!sent && this.draft === draft) this.draft = draftOf(EMPTY);
       this.note = ["good", sent ? "Saved." : "Deleted."];
     }
+    const wasSaved = sent && this.unconfirmed.some((bytes) => isEqual(bytes, found?.bytes));
     this.observe(reply.succeeded ? this.base : found, BigInt(reply.header.revision));
     const isExplained = sent && (this.hasConflict || isEqual(sent.bytes, this.latest?.bytes));
-    if (!reply.succeeded && !isExplained) this.fail(`Not ${done}: the key has changed.`);
+    if (!reply.succeeded && !isExplained) this.fail(`Not ${done}: ${wasSaved ? "your earlier save did succeed. Save again to replace it." : "the key has changed."}`);
   }
 }

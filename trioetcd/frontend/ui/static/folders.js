@@ -1,13 +1,11 @@
 // Presents the flat key space as folders separated by "/".
 
 import { call } from "./api.js";
-import { compare, fromBase64, isBefore, isUnbounded, prefixEnd, showKey, toBase64 } from "./bytes.js";
+import { compare, fromBase64, fromName, isBefore, isUnbounded, nameOf, prefixEnd, toBase64, toBinary } from "./bytes.js";
 
 const SLASH = 0x2f;
 const BATCH_KEYS = 200;
 const SEARCH_BATCH_KEYS = 5000;
-
-const lenient = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** The folder directly under `prefix` that contains `key`, or null. A leading slash is part of the folder's name. */
 export function folderOf(key, prefix) {
@@ -18,7 +16,7 @@ export function folderOf(key, prefix) {
 /** The keys that start with `prefix`, limited to the range from `from` to `to` if any of them are in it. */
 export function scopeOf(prefix, from, to) {
   const whole = { prefix, start: prefix.length ? prefix : Uint8Array.of(0), end: prefixEnd(prefix), isLimited: false };
-  if (!to.length || !isBefore(from, whole.end) || !isBefore(whole.start, to)) return whole;
+  if (!to.length || !isBefore(from, to) || !isBefore(from, whole.end) || !isBefore(whole.start, to)) return whole;
   const start = compare(from, whole.start) > 0 ? from : whole.start;
   const end = isUnbounded(to) || !isBefore(to, whole.end) ? whole.end : to;
   return { prefix, start, end, isLimited: start !== whole.start || end !== whole.end };
@@ -30,19 +28,21 @@ export const rangeOf = ({ start, end }, from = start) => ({ key: toBase64(from),
 /**
  * List up to `limit` keys and folders in a scope, all at one revision. `next` is the first key not listed, or null.
  *
+ * Without a `revision`, it reads the current one.
  * A large folder is skipped, not read: its size is the difference between the key counts before and after it.
  */
-export async function listFolder(scope, limit, signal) {
-  const read = (from, revision) => call("kv/range", { ...rangeOf(scope, from), revision, limit: BATCH_KEYS, keys_only: true }, signal);
+export async function listFolder(scope, { limit, revision }, signal) {
+  const read = (from) => call("kv/range", { ...rangeOf(scope, from), revision, limit: BATCH_KEYS, keys_only: true }, signal);
   let batch = await read(scope.start);
-  const rows = new Map(); // displayed name -> { key, version } for a key, { key, size } for a folder
-  const listing = { rows, total: Number(batch.count ?? 0), revision: batch.header.revision, next: null };
+  revision ??= batch.header.revision;
+  const rows = new Map(); // name -> { key, version } for a key, { key, size } for a folder
+  const listing = { rows, total: Number(batch.count ?? 0), revision, next: null };
   for (;;) {
     let row;
     for (const kv of batch.kvs ?? []) {
       const key = fromBase64(kv.key);
       const folder = folderOf(key, scope.prefix);
-      const name = showKey(folder ?? key);
+      const name = nameOf(folder ?? key);
       if (!rows.has(name)) {
         if (rows.size === limit) return { ...listing, next: folder ?? key };
         rows.set(name, folder ? { key: folder, size: 0 } : { key, version: kv.version });
@@ -53,30 +53,30 @@ export async function listFolder(scope, limit, signal) {
     if (!batch.more) return listing;
     const unread = Number(batch.count) - batch.kvs.length;
     const next = row.size ? prefixEnd(row.key) : Uint8Array.from([...row.key, 0]);
-    batch = isBefore(next, scope.end) ? await read(next, listing.revision) : {};
+    batch = isBefore(next, scope.end) ? await read(next) : {};
     if (row.size) row.size += unread - Number(batch.count ?? 0);
   }
 }
 
-const fold = (text) => text.toLowerCase().normalize();
+const fold = (text) => text.toLowerCase().toUpperCase().normalize(); // lower case alone has two forms of sigma
 
-/** Whether the part of `key` after `prefix` contains `search`, ignoring case. Escapes match as they are displayed. */
-export function matches(key, prefix, search) {
-  const name = key.subarray(prefix.length);
-  return fold(lenient.decode(name)).includes(fold(search)) || (/\\[x\\]/.test(search) && fold(showKey(name)).includes(fold(search)));
+/** Return a test of whether a key contains `search`, either as text in any case or as bytes. */
+export function matcher(search) {
+  const [text, binary] = [fold(search), toBinary(fromName(search))];
+  return (key) => fold(nameOf(key)).includes(text) || toBinary(key).includes(binary);
 }
 
 /** Like `listFolder`, but list the matching keys at any depth. etcd cannot filter, so this reads the names of all keys. */
-export async function searchFolder(scope, search, limit, signal) {
-  const rows = new Map();
-  for (let from = scope.start, revision; ; ) {
+export async function searchFolder(scope, { search, limit, revision }, signal) {
+  const [rows, matches] = [new Map(), matcher(search)];
+  for (let from = scope.start; ; ) {
     const batch = await call("kv/range", { ...rangeOf(scope, from), revision, limit: SEARCH_BATCH_KEYS, keys_only: true }, signal);
     revision ??= batch.header.revision;
     for (const kv of batch.kvs ?? []) {
       const key = fromBase64(kv.key);
-      if (!matches(key, scope.prefix, search)) continue;
+      if (!matches(key)) continue;
       if (rows.size === limit) return { rows, revision, next: key };
-      rows.set(showKey(key), { key, version: kv.version });
+      rows.set(nameOf(key), { key, version: kv.version });
     }
     if (!batch.more) return { rows, revision, next: null };
     from = Uint8Array.from([...fromBase64(batch.kvs.at(-1).key), 0]);

@@ -74,7 +74,7 @@ export class History {
     this.compared = version;
     const children = await this.readBefore(version.revision).then((previous) => (previous ? [
       h("h4", {}, `Changes from revision ${count(previous.revision)} to ${count(version.revision)}`),
-      h("div", { class: "diff", tabIndex: 0 }, ...renderDiff(previous.bytes, version.bytes)),
+      renderDiff(previous.bytes, version.bytes),
     ] : [h("p", { class: "hint" }, "The previous version is no longer stored.")]),
     (error) => [h("p", { class: "failure" }, `The previous version could not be read: ${error.message}`)]);
     if (this.compared !== version) return;
@@ -99,7 +99,7 @@ export class History {
     const label = h("span", { class: "revision" }, count(revision));
     if (!version) return h("li", {}, label, h("span", { class: "deleted" }, "deleted"));
     const { text, isBinary } = preview(version.bytes);
-    return h("li", {}, label, h("code", { class: isBinary || !text ? "bytes" : "" }, text || "empty"),
+    return h("li", {}, label, h("code", { class: isBinary || !text ? "bytes" : "", translate: !text }, text || "empty"),
       version.number > 1 && h("button", { type: "button", class: "link", "aria-label": `Show the changes in revision ${revision}`, onclick: () => this.showDiff(version) }, "Diff"),
       h("button", { type: "button", class: "link restore", "aria-label": `Edit the value of revision ${revision}`, onclick: () => this.restore(version) }, "Edit"));
   }

@@ -2,14 +2,15 @@
 
 import { UNKNOWN } from "./access.js";
 import { call, isDenied, watch } from "./api.js";
-import { asText, toBase64, toHex } from "./bytes.js";
-import { count, duration, h, keyName, setText, setValue, size } from "./dom.js";
+import { toBase64, toHex } from "./bytes.js";
+import { renderDiff } from "./diff.js";
+import { count, duration, h, setText, setValue, size } from "./dom.js";
 import { Editor, versionOf } from "./editor.js";
 import { History } from "./history.js";
 import { showLease } from "./leases.js";
+import { NameField, keyName } from "./names.js";
 import { repeat } from "./poll.js";
 
-const FLUSH_MS = 100; // limits redraws for a frequently updated key
 const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
 
 const button = (label, onclick, look) => h("button", { type: "button", class: look, onclick }, label);
@@ -25,11 +26,15 @@ export class KeyPane {
     this.editor = null;
     this.access = UNKNOWN;
     this.name = h("h3", { class: "key-name", tabIndex: -1 });
-    this.newKey = h("input", { id: "new-key", spellcheck: false, autocomplete: "off", oninput: () => this.editor.rename(this.newKey.value) });
-    this.naming = h("div", { class: "field" }, h("label", { for: "new-key" }, "Key"), this.newKey);
+    this.exact = h("pre", { class: "exact", hidden: true, translate: false });
+    this.showExact = h("button", { type: "button", class: "quiet", title: "Show the exact bytes of the name", onclick: () => {
+      this.exact.hidden = !this.exact.hidden;
+      this.draw();
+    } }, "Bytes");
+    this.naming = new NameField("new-key", "Key", { onInput: (name) => this.editor.rename(name) });
     [this.version, this.lease, this.timeLeft] = [h("span"), h("a"), h("span")];
     this.facts = h("p", { class: "facts" }, this.version, this.lease, this.timeLeft);
-    this.text = h("textarea", { id: "value", spellcheck: false, oninput: () => this.editor.type(this.text.value, this.text.selectionEnd) });
+    this.text = h("textarea", { id: "value", spellcheck: false, translate: false, oninput: () => this.editor.type(this.text.value, this.text.selectionEnd) });
     this.formats = Object.keys(FORMATS).map((format) =>
       [format, h("input", { type: "radio", name: "format", value: format, onchange: () => this.editor.select(format) })]);
     this.save = h("button", { class: "main" }, "Save");
@@ -41,22 +46,21 @@ export class KeyPane {
     this.asked = h("p");
     this.confirm = button("", singleClick(() => this.editor.confirm()), "danger");
     this.question = h("div", { class: "question", role: "alert" }, this.asked, h("div", { class: "buttons" }, this.confirm, button("Cancel", () => this.editor.ask(null))));
-    [this.theirTitle, this.theirValue, this.myValue, this.outcome] = [h("h4"), h("pre", { tabIndex: 0 }), h("pre", { tabIndex: 0 }), h("p")];
+    [this.theirTitle, this.difference, this.outcome] = [h("h4"), h("div"), h("p")];
     this.overwrite = button("", singleClick(() => this.editor.overwrite()), "danger");
     this.review = button("Show the latest value", () => this.editor.review());
     this.conflict = h("section", { class: "conflict" },
-      h("div", { class: "both" }, this.theirTitle, this.theirValue, h("h4", {}, "Your edit"), this.myValue),
-      this.outcome, h("div", { class: "buttons" }, this.overwrite, this.review));
+      this.theirTitle, this.difference, this.outcome, h("div", { class: "buttons" }, this.overwrite, this.review));
     this.past = h("div");
     this.element = h("section", { class: "panel key" },
-      h("header", {}, this.name, h("button", { type: "button", class: "quiet", "aria-label": "Close this key", onclick: close }, "Close")),
-      this.facts,
+      h("header", {}, this.name, this.showExact, h("button", { type: "button", class: "quiet", "aria-label": "Close this key", onclick: close }, "Close")),
+      this.exact, this.facts,
       h("form", { onsubmit: (event) => {
         event.preventDefault();
         this.editor.save();
       } },
-      this.naming,
-      h("div", { class: "value-head" }, h("label", { for: "value" }, "Value"),
+      this.naming.element,
+      h("div", { class: "field-head" }, h("label", { for: "value" }, "Value"),
         h("fieldset", {}, h("legend", { class: "sr-only" }, "Show the value as"), ...this.formats.map(([format, radio]) => h("label", {}, radio, FORMATS[format])))),
       this.text, this.hint, h("div", { class: "buttons" }, this.save, this.remove, this.reformat, this.discard), this.status, this.question, this.conflict),
       this.past);
@@ -92,10 +96,12 @@ export class KeyPane {
 
   /** Open the editor for a new key, with its draft if it has one. */
   create(prefix) {
-    if (this.editor?.isNew) return;
-    this.enter(prefix, true);
+    if (this.editor?.isNew && prefix === this.suggestedName) return;
+    this.suggestedName = prefix;
+    this.leave();
+    this.naming.set(this.enter(prefix, true).name);
     this.past.replaceChildren();
-    this.newKey.focus();
+    this.naming.input.focus();
   }
 
   enter(name, isNew) {
@@ -103,10 +109,10 @@ export class KeyPane {
     const kept = matching.find((editor) => editor.isUnfinished) ?? matching[0];
     if (kept !== this.editor) this.leave();
     this.editor = kept ?? new Editor(name, { call, isNew, onChange: (editor) => this.changed(editor) });
-    if (isNew && !kept) this.suggestedName = name;
     this.editors.add(this.editor);
     Object.assign(this, { isLive: false, remaining: null });
-    this.name.replaceChildren(...(isNew ? ["New key"] : keyName(name)));
+    this.name.replaceChildren(isNew ? "New key" : keyName(name));
+    this.exact.hidden = true;
     this.draw();
     this.onChange();
     return this.editor;
@@ -120,31 +126,24 @@ export class KeyPane {
   }
 
   changed(editor) {
-    const isNamed = editor.isNew && editor.name !== this.suggestedName;
-    if (editor !== this.editor && !editor.isUnfinished && !isNamed) this.editors.delete(editor);
+    if (editor !== this.editor && !editor.isUnfinished) this.editors.delete(editor);
     if (editor === this.editor && !editor.isNew && !this.signal) this.open(editor.name); // it was just created
     else if (editor === this.editor) this.draw();
     this.onChange();
   }
 
   async follow(editor, history, signal) {
-    let [entries, flushing] = [[], null];
-    const flush = () => {
-      history.add(entries);
-      editor.observe(entries.at(-1).version, entries.at(-1).revision);
-      [entries, flushing] = [[], null];
-    };
     try {
       await editor.read(signal);
       this.isLive = true;
       this.draw();
       history.resume(editor.latest);
       for await (const events of watch({ key: toBase64(editor.key) }, editor.latestAt, signal)) {
-        for (const { type, kv } of events) entries.push({ revision: BigInt(kv.mod_revision), version: type === "DELETE" ? null : versionOf(kv) });
-        flushing ??= setTimeout(flush, FLUSH_MS);
+        const entries = events.map(({ type, kv }) => ({ revision: BigInt(kv.mod_revision), version: type === "DELETE" ? null : versionOf(kv) }));
+        history.add(entries);
+        editor.observe(entries.at(-1).version, entries.at(-1).revision);
       }
     } finally {
-      clearTimeout(flushing);
       this.isLive = false; // an aborted attempt ends before the next one can have read anything
       this.draw();
     }
@@ -172,9 +171,12 @@ export class KeyPane {
     this.element.classList.toggle("outdated", !this.isLive && !editor.isNew);
     this.element.classList.toggle("read-only", !mayWrite);
     this.drawFacts();
-    this.naming.hidden = !editor.isNew;
-    this.newKey.readOnly = editor.request !== null;
-    setValue(this.newKey, editor.name);
+    this.showExact.hidden = editor.isNew;
+    this.showExact.ariaExpanded = String(!this.exact.hidden);
+    setText(this.exact, this.exact.hidden ? "" : toHex(editor.key));
+    this.naming.element.hidden = !editor.isNew;
+    this.naming.input.readOnly = editor.request !== null;
+    if (!editor.isNew) this.naming.set(""); // invalid input would block the form, even while it is hidden
     this.text.readOnly = !editor.canType || !(mayWrite || editor.isNew);
     setValue(this.text, editor.text);
     for (const [format, radio] of this.formats) radio.checked = format === editor.draft.format;
@@ -218,11 +220,12 @@ export class KeyPane {
 
   drawConflict(editor, mayWrite) {
     const { base, theirs, draft } = editor;
-    const isHex = draft.format === "hex";
     const isOvertaken = !editor.canOverwrite && !editor.request;
-    setText(this.theirTitle, theirs ? `Their value, at revision ${count(theirs.revision)}` : "Their value: deleted");
-    setText(this.theirValue, theirs ? (isHex ? null : asText(theirs.bytes)) ?? toHex(theirs.bytes) : "");
-    setText(this.myValue, isHex ? draft.text : asText(draft.bytes) ?? draft.text);
+    setText(this.theirTitle, theirs ? `Their value at revision ${count(theirs.revision)} (-), and your edit (+)` : "Their value: deleted");
+    if (this.compared?.theirs !== theirs || this.compared.draft !== draft) {
+      this.compared = { theirs, draft };
+      this.difference.replaceChildren(theirs ? draft.error ?? renderDiff(theirs.bytes, draft.bytes) : "");
+    }
     let outcome = "";
     if (isOvertaken) outcome = "The key has changed again.";
     else if (theirs?.lease) outcome = `The key keeps its lease ${showLease(theirs.lease)}.`;

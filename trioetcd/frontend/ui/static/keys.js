@@ -1,17 +1,18 @@
 // The key browser: a live list of the keys and folders under a prefix.
 
 import { UNKNOWN, accessOf, accessVersion } from "./access.js";
+import { addressOf } from "./address.js";
 import { call, isDenied, ownMember, watch } from "./api.js";
-import { compare, fromBase64, parseKey, prefixEnd, preview, showKey, toBase64 } from "./bytes.js";
+import { compare, fromBase64, fromName, nameOf, prefixEnd, preview, toBase64 } from "./bytes.js";
 import { lostQuorum } from "./cluster.js";
-import { count, h, keyName, plural, reconcile, setText } from "./dom.js";
-import { folderOf, listFolder, matches, rangeOf, scopeOf, searchFolder } from "./folders.js";
+import { count, h, plural, reconcile, setText } from "./dom.js";
+import { folderOf, listFolder, matcher, rangeOf, scopeOf, searchFolder } from "./folders.js";
 import { KeyPane } from "./key.js";
+import { NameField, keyName } from "./names.js";
 import { repeat } from "./poll.js";
 
 const PAGE_ROWS = 200;
 const FEED_LINES = 40;
-const DRAW_MS = 250; // limits redraws on a busy cluster
 
 export class KeysView {
   constructor() {
@@ -28,8 +29,8 @@ export class KeysView {
     this.feed = [];
     this.cluster = null;
     this.access = UNKNOWN;
-    this.field = h("input", { type: "search", id: "prefix", spellcheck: false, autocomplete: "off", placeholder: "all keys" });
-    this.searchField = h("input", { type: "search", id: "search", spellcheck: false, autocomplete: "off", placeholder: "any text" });
+    this.field = new NameField("prefix", "Key prefix", { type: "search", placeholder: "all keys" });
+    this.searchField = new NameField("search", "Name contains", { type: "search", placeholder: "any text" });
     this.found = h("p", { class: "found", role: "status" });
     this.list = h("ol", { class: "keys", onkeydown: moveFocus });
     this.more = h("button", { type: "button", onclick: () => this.loadMore(), hidden: true }, "Show more");
@@ -51,10 +52,9 @@ export class KeysView {
       h("section", { class: "panel list" },
         h("form", { class: "bar", role: "search", onsubmit: (event) => {
           event.preventDefault();
-          this.go({ prefix: this.field.value, search: this.searchField.value });
+          this.go({ prefix: this.field.name, search: this.searchField.name });
         } },
-        h("div", { class: "field" }, h("label", { for: "prefix" }, "Key prefix"), this.field),
-        h("div", { class: "field" }, h("label", { for: "search" }, "Name contains"), this.searchField),
+        this.field.element, this.searchField.element,
         h("button", {}, "Find"),
         h("button", { type: "button", onclick: () => this.go({ new: "" }) }, "New key")),
         this.path, this.found, this.problem, this.list, this.more, this.unfinished),
@@ -67,8 +67,7 @@ export class KeysView {
 
   /** The address of the current list with some changes, and with a `key` or a `new` one open. */
   hashOf(changes) {
-    const query = new URLSearchParams(Object.entries({ ...this.place, ...changes }).filter(([name, value]) => value || name === "new"));
-    return `#/keys${query.size ? `?${query}` : ""}`;
+    return addressOf("keys", Object.fromEntries(Object.entries({ ...this.place, ...changes }).filter(([name, value]) => value || name === "new")));
   }
 
   async update(cluster) {
@@ -102,7 +101,7 @@ export class KeysView {
   navigate(query) {
     const place = Object.fromEntries(Object.keys(this.place).map((name) => [name, query.get(name) ?? ""]));
     const { prefix, search } = place;
-    this.scope = scopeOf(parseKey(prefix), parseKey(place.from), parseKey(place.to));
+    this.scope = scopeOf(fromName(prefix), fromName(place.from), fromName(place.to));
     if (JSON.stringify(place) !== JSON.stringify(this.place)) {
       this.place = place;
       this.limit = PAGE_ROWS;
@@ -110,12 +109,11 @@ export class KeysView {
       this.clear();
       this.restart?.();
     }
-    this.field.value = prefix;
-    this.searchField.value = search;
-    this.path.replaceChildren(h("a", { href: "#/keys" }, "All keys"), ...Array.from(prefix.matchAll(/.[^/]*\/?/g), (part) =>
-      h("a", { href: this.hashOf({ prefix: prefix.slice(0, part.index) + part[0], search: "" }) }, ...keyName(part[0]))));
+    for (const [field, name] of [[this.field, prefix], [this.searchField, search]]) if (field.name !== name || !name) field.set(name);
+    this.path.replaceChildren(h("a", { href: "#/keys" }, "All keys"), ...Array.from(prefix.matchAll(/.[^/]*\/?/gs), (part) =>
+      h("a", { href: this.hashOf({ prefix: prefix.slice(0, part.index) + part[0], search: "" }) }, keyName(part[0]))));
     const before = this.opened;
-    this.opened = query.get("key") ? showKey(parseKey(query.get("key"))) : null;
+    this.opened = query.get("key") || null;
     const isOpen = this.opened !== null || query.has("new");
     const side = isOpen ? this.pane.element : this.latest;
     if (!this.side.contains(side)) this.side.replaceChildren(side);
@@ -133,8 +131,7 @@ export class KeysView {
   }
 
   clear() {
-    clearTimeout(this.drawing);
-    Object.assign(this, { drawing: null, feed: [], rows: new Map() });
+    Object.assign(this, { feed: [], rows: new Map() });
     this.list.replaceChildren();
     this.changes.replaceChildren();
     this.more.hidden = true;
@@ -143,18 +140,33 @@ export class KeysView {
 
   async follow(signal) {
     const { scope, limit, place: { search } } = this;
+    const matches = matcher(search);
+    const load = async (at) => {
+      const { rows, total, next, revision } = await (search ? searchFolder : listFolder)(scope, { search, limit, revision: at }, signal);
+      Object.assign(this, { rows, total, next });
+      return revision;
+    };
     this.following = signal;
     try {
       if (search) setText(this.found, "Searching…");
-      const { rows, total = 0, next, revision } = await (search ? searchFolder(scope, search, limit, signal) : listFolder(scope, limit, signal));
-      Object.assign(this, { rows, total, next });
+      const revision = await load();
       this.problem.hidden = true;
       this.list.classList.remove("outdated");
       this.draw();
-      for await (const events of watch(rangeOf(scope), revision, signal)) for (const event of events) this.changed(event);
+      for await (const events of watch(rangeOf(scope), revision, signal)) {
+        for (const event of events) this.changed(event, matches);
+        // Events do not name the unlisted keys that take the place of deleted ones.
+        if (this.next && (this.rows.size < limit / 2 || (this.rows.size <= limit && this.isComplete))) await load(events.at(-1).kv.mod_revision);
+        this.draw();
+      }
     } finally {
       this.list.classList.add("outdated");
     }
+  }
+
+  /** Whether the rows account for every key. A search has no total. */
+  get isComplete() {
+    return [...this.rows.values()].reduce((sum, row) => sum + (row.size ?? 1), 0) === this.total;
   }
 
   /** Reload with a higher limit, so that all rows and folder sizes come from one revision. */
@@ -163,41 +175,39 @@ export class KeysView {
     this.restart();
   }
 
-  changed(event) {
+  changed(event, matches) {
     const [{ prefix }, { search }] = [this.scope, this.place];
     const key = fromBase64(event.kv.key);
-    const shown = showKey(key);
+    const name = nameOf(key);
     const isDeletion = event.type === "DELETE";
     const growth = isDeletion ? -1 : Number(event.kv.version === "1");
     this.total += growth;
     const isListed = this.next === null || compare(key, this.next) < 0;
-    if (isListed && (!search || matches(key, prefix, search))) {
+    if (isListed && (!search || matches(key))) {
       const folder = search ? null : folderOf(key, prefix);
-      const name = folder ? showKey(folder) : shown;
-      const row = folder ? { key: folder, size: (this.rows.get(name)?.size ?? 0) + growth } : rowOf(key, event.kv);
-      if (isDeletion && !row.size) this.rows.delete(name);
-      else this.rows.set(name, { ...row, isFresh: true });
+      const rowName = folder ? nameOf(folder) : name;
+      const row = folder ? { key: folder, size: (this.rows.get(rowName)?.size ?? 0) + growth } : rowOf(key, event.kv);
+      if (isDeletion && !row.size) this.rows.delete(rowName);
+      else this.rows.set(rowName, { ...row, isFresh: true });
     }
-    this.feed.unshift({ shown, isDeletion, revision: event.kv.mod_revision, version: event.kv.version, at: new Date() });
+    this.feed.unshift({ name, isDeletion, revision: event.kv.mod_revision, version: event.kv.version, at: new Date() });
     this.feed.length = Math.min(this.feed.length, FEED_LINES);
-    this.drawing ??= setTimeout(() => this.draw(), DRAW_MS);
   }
 
   draw() {
-    clearTimeout(this.drawing);
-    this.drawing = null;
     const rows = [...this.rows.entries()].sort(([, one], [, other]) => compare(one.key, other.key));
     const excess = rows.splice(this.limit);
     for (const [name] of excess) this.rows.delete(name);
     if (excess.length) this.next = excess[0][1].key;
-    const range = this.scope.isLimited ? ` ${describeRange(this.place)}` : "";
-    if (this.place.search) setText(this.found, `${this.next ? "The first " : ""}${plural(rows.length, "matching key")}${range}`);
-    else setText(this.found, `${plural(this.total, "key")}${range}${this.next ? `, showing the first ${plural(rows.length, "row")}` : ""}`);
+    const { search } = this.place;
+    const found = h("p", {}, search ? `${this.next ? "The first " : ""}${plural(rows.length, "matching key")}` : plural(this.total, "key"),
+      ...(this.scope.isLimited ? describeRange(this.place) : []), !search && this.next && `, showing the first ${plural(rows.length, "row")}`);
+    if (found.textContent !== this.found.textContent) this.found.replaceChildren(...found.childNodes);
     this.more.hidden = !this.next;
-    reconcile(this.list, rows.map(([shown]) => shown), (shown) => {
-      const isFolder = Boolean(this.rows.get(shown).size);
-      const item = h("li", { class: isFolder ? "folder" : null }, h("a", { href: this.hashOf(isFolder ? { prefix: shown } : { key: shown }) },
-        h("span", { class: "name" }, ...keyName(shown)), h("span", { class: "preview" }), h("span", { class: "version" })));
+    reconcile(this.list, rows.map(([name]) => name), (name) => {
+      const isFolder = Boolean(this.rows.get(name).size);
+      const item = h("li", { class: isFolder ? "folder" : null }, h("a", { href: this.hashOf(isFolder ? { prefix: name } : { key: name }) },
+        h("span", { class: "name" }, keyName(name)), h("span", { class: "preview", translate: false }), h("span", { class: "version" })));
       if (!isFolder) this.onScreen.observe(item);
       return item;
     });
@@ -214,7 +224,7 @@ export class KeysView {
       this.changes.replaceChildren(...this.feed.map((one) => h("li", {},
         h("time", {}, one.at.toLocaleTimeString("en-GB")),
         h("span", { class: one.isDeletion ? "deleted" : "put" }, one.isDeletion ? "deleted" : one.version === "1" ? "created" : "changed"),
-        h("button", { type: "button", class: "link", onclick: () => this.go({ key: one.shown }) }, ...keyName(one.shown)),
+        h("button", { type: "button", class: "link", onclick: () => this.go({ key: one.name }) }, keyName(one.name)),
         h("span", { class: "version" }, `revision ${count(one.revision)}`))));
     }
   }
@@ -242,7 +252,7 @@ export class KeysView {
   drawUnfinished() {
     const editors = this.pane.unfinished.filter((editor) => editor !== this.pane.editor);
     reconcile(this.unfinished, new Set(editors.map((editor) => (editor.isNew ? "" : editor.name))), (key) => h("li", {}, "Unfinished edit: ",
-      h("button", { type: "button", class: "link", onclick: () => this.go(key ? { key } : { new: "" }) }, ...keyName(key || "New key"))));
+      h("button", { type: "button", class: "link", onclick: () => this.go(key ? { key } : { new: "" }) }, key ? keyName(key) : "New key")));
   }
 
   reasonFor(error, subject) {
@@ -259,19 +269,19 @@ export class KeysView {
     this.more.hidden = true;
     this.problem.hidden = false;
     setText(this.reason, `${this.reasonFor(error, "these keys")}${places.size ? " You can read:" : ""}`);
-    reconcile(this.permitted, places.keys(), (href) => h("li", {}, h("a", { class: "link", href }, ...keyName(places.get(href)))));
+    reconcile(this.permitted, places.keys(), (href) => h("li", {}, h("a", { class: "link", href }, ...places.get(href))));
   }
 }
 
-const describeRange = ({ from, to }) => `from ${from} ${to === "\\x00" ? "on" : `up to ${to}`}`;
+const describeRange = ({ from, to }) => [" from ", keyName(from), ...(to === "\0" ? [" on"] : [" up to ", keyName(to)])];
 
-/** The label and the place of a link to the keys that a permission covers. */
+/** The nodes and the place of a link to the keys that a permission covers. */
 function placeOf({ key, end }) {
-  const [from, all] = [showKey(key), { prefix: "", search: "", from: "", to: "" }];
-  if (!end.length) return [from, { ...all, from, to: showKey(Uint8Array.from([...key, 0])), key: from }];
-  if (compare(end, prefixEnd(key)) === 0) return [from, { ...all, prefix: from }];
-  const range = { ...all, from, to: showKey(end) };
-  return [`the keys ${describeRange(range)}`, range];
+  const [from, all] = [nameOf(key), { prefix: "", search: "", from: "", to: "" }];
+  if (!end.length) return [[keyName(from)], { ...all, from, to: `${from}\0`, key: from }];
+  if (compare(end, prefixEnd(key)) === 0) return [[keyName(from)], { ...all, prefix: from }];
+  const range = { ...all, from, to: nameOf(end) };
+  return [["the keys", ...describeRange(range)], range];
 }
 
 function rowOf(key, kv) {

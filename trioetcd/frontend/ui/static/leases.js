@@ -1,12 +1,15 @@
 // The lease list, and the keys attached to the selected lease.
 
-import { call } from "./api.js";
-import { compare, fromBase64, showKey } from "./bytes.js";
-import { count, duration, h, keyName, plural, reconcile, setFailure, setText } from "./dom.js";
+import { addressOf } from "./address.js";
+import { call, isDenied } from "./api.js";
+import { compare, fromBase64, nameOf } from "./bytes.js";
+import { count, duration, h, plural, reconcile, setFailure, setText } from "./dom.js";
+import { keyName } from "./names.js";
 
 const PAGE_LEASES = 50; // each listed lease costs one request per refresh
 const KEYS_MAX = 500;
 const INTERVAL_MS = 5000;
+const UNLISTED = "Listing the leases requires permission to read all of their keys. To see one lease, follow the link of a key that has it.";
 
 /** A lease ID in hexadecimal. */
 export const showLease = (id) => BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, "0");
@@ -42,7 +45,9 @@ export class LeasesView {
         const replace = (list, status) => (error) => {
           if (signal.aborted) return;
           list.replaceChildren();
-          setFailure(status, error.message);
+          if (list === this.list) this.more.hidden = true;
+          if (isDenied(error) && list === this.list) setText(status, UNLISTED);
+          else setFailure(status, error.message);
         };
         await this.loadSelected(signal).catch(replace(this.keys, this.facts));
         await this.loadList(signal).catch(replace(this.list, this.found));
@@ -78,13 +83,17 @@ export class LeasesView {
     const id = this.selected;
     if (!id) return;
     if (!/^[0-9a-f]{1,16}$/i.test(id)) throw new Error("A lease ID has up to 16 hexadecimal digits.");
-    const lease = await timeToLive(id, true, signal);
+    const lease = await timeToLive(id, true, signal).catch(async (error) => {
+      if (!isDenied(error)) throw error;
+      return { ...await timeToLive(id, false, signal), isHidden: true };
+    });
     if (id !== this.selected) return;
     const keys = lease.keys ?? [];
-    setText(this.facts, `${remaining(lease)}, ${plural(keys.length, "key")}${keys.length > KEYS_MAX ? `, showing ${KEYS_MAX}` : ""}`);
-    reconcile(this.keys, keys.slice(0, KEYS_MAX).map(fromBase64).sort(compare).map(showKey), (key) => {
-      const query = new URLSearchParams({ prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
-      return h("li", {}, h("a", { href: `#/keys?${query}` }, h("span", { class: "name" }, ...keyName(key))));
+    const attached = `, ${plural(keys.length, "key")}${keys.length > KEYS_MAX ? `, showing ${KEYS_MAX}` : ""}`;
+    setText(this.facts, remaining(lease) + (lease.isHidden ? ". Its keys are not listed, because you may not read all of them." : attached));
+    reconcile(this.keys, keys.slice(0, KEYS_MAX).map(fromBase64).sort(compare).map(nameOf), (key) => {
+      const href = addressOf("keys", { prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
+      return h("li", {}, h("a", { href }, h("span", { class: "name" }, keyName(key))));
     });
   }
 }

@@ -56,7 +56,7 @@ export class Plot {
       const look = `color-${color}${id.includes(" ") ? " high" : ""}`;
       const path = svg("path", { class: `line ${look}` });
       const text = h("b");
-      const label = h("span");
+      const label = h("span", { translate: false });
       this.drawing.insertBefore(path, this.mark);
       const item = h("li", { class: look }, label, " ", text);
       item.style.order = color;

@@ -11,7 +11,7 @@ export class TasksView {
     this.filter = h("input", { type: "search", id: "task-filter", oninput: () => this.draw() });
     this.live = h("input", { type: "checkbox", checked: true, id: "task-live" });
     this.found = h("p", { class: "found", role: "status" });
-    this.tree = h("div", { class: "tree" });
+    this.tree = h("div", { class: "tree", translate: false });
     this.tasks = [];
     this.element = h("div", { class: "panel tasks" },
       h("header", { class: "bar" },

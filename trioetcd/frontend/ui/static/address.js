@@ -1,0 +1,19 @@
+// The part of the page's address after "#", such as `#/keys?prefix=app%2F`. Its values are percent-encoded bytes.
+//
+// URLSearchParams would replace the bytes of a name that are not UTF-8.
+
+import { fromName, nameOf, parseHex, toHex } from "./bytes.js";
+
+const encode = (name) => name.replace(/[^\w.~-]+/g, (part) => toHex(fromName(part)).toUpperCase().replace(/^|\s/g, "%"));
+const decode = (text) => text.replaceAll("+", " ").replace(/(?:%[0-9a-f]{2})+/gi, (part) => nameOf(parseHex(part.replaceAll("%", ""))));
+
+export function addressOf(view, values) {
+  const query = Object.entries(values).map(([name, value]) => `${name}=${encode(value)}`).join("&");
+  return `#/${view}${query && `?${query}`}`;
+}
+
+/** Return the name of the view, and a map of the values. */
+export function parseAddress(hash) {
+  const [, view, query] = hash.match(/^#?\/?([^?]*)\??(.*)/s);
+  return [view, new Map(query.split("&").map((pair) => pair.match(/([^=]*)=?(.*)/s).slice(1).map(decode)))];
+}
