@@ -220,8 +220,8 @@ def test_deleted_keys_are_put_back_from_the_history_and_from_a_snapshot(page: Pa
     history, put_back, restore, serve, copy = page.blocks(DELETED)
     page.run("trioetcd put app/b 2; trioetcd compaction 3; trioetcd snapshot save backup.snap")
     page.run("trioetcd del app/ --prefix; trioetcd put other 3")
-    deleted_at = int(re.search(r"(\d+)\tDELETE\tapp/a\n", page.run(history))[1])
-    page.run(f"REVISION={deleted_at - 1}\n{put_back}")
+    deleted_at = int(re.search(r"(\d+)\t\d+ keys\tapp/a to ", page.run(history))[1])
+    page.run(f"REVISION={deleted_at}\n{put_back}")
     assert_recovered(page, {"app/a": "1", "app/b": "2", "other": "3"})
 
     page.run("trioetcd del app/ --prefix")
@@ -248,8 +248,8 @@ async def test_undoing_a_deletion_frees_a_lock_delivers_a_claimed_item_and_keeps
             await holders.start(hold, queue.work(ttl=600))
             await client.delete("app/", prefix=True)
         await client.put("app/a", "later")
-        deleted_at = int(re.search(r"(\d+)\tDELETE\tapp/a\n", await trio.to_thread.run_sync(page.run, history))[1])
-        await trio.to_thread.run_sync(page.run, f"REVISION={deleted_at - 1}\n{put_back}")
+        deleted_at = int(re.search(r"(\d+)\t\d+ keys\tapp/a to ", await trio.to_thread.run_sync(page.run, history))[1])
+        await trio.to_thread.run_sync(page.run, f"REVISION={deleted_at}\n{put_back}")
         async with client.lock("app/lock", timeout=30), queue.work(timeout=30) as item:
             assert item == b"job"
         assert (await client.get("app/a")).kvs[0].value == b"later"
