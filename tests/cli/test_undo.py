@@ -62,12 +62,12 @@ def test_a_deletion_is_found_and_undone_on_a_real_server(kind, tmp_path):
         assert errors.endswith("repeat this command with --keep-registrations\n")
         named = [line.strip(" '") for line in errors.splitlines() if line.startswith("  ")]
         assert named == ["app/changed", "app/gone", "app/ended", "app/lock/a", "app/service/b"]
-        assert run("undo", revision, "--keep-registrations")[0] == 0
+        assert (result := run("undo", revision, "--keep-registrations"))[0] == 0, result
         after = client.get("", prefix=True)
         expected = back | {"app/changed": ("later", 0), "app/service/b": others["app/service/b"]}
         assert {one.key.decode(): (one.value.decode(), one.lease) for one in after.kvs} == expected
 
-        assert run("undo", revision)[0] == 0
+        assert (result := run("undo", revision))[0] == 0, result
         assert client.get("app/").header.revision == after.header.revision
         for wrong in (revision + 1, after.header.revision + 1):
             assert f"revision {wrong} deleted no key" in run("undo", wrong)[2]
@@ -247,12 +247,12 @@ async def test_a_backups_list_of_deletions_omits_releases_of_locks(autojump_cloc
     async with open_world() as world:
         async with world.running("backup run b"):
             await trio.sleep(10)
-            async with world.root.lock("lock"):
+            async with world.root.lock("lock", owner="host pid 1"):
                 pass
             await world.root.put("plain/0", "")
             await world.root.put("service/7", "10.0.0.1", lease=await world.root.lease_grant(600, lease_id=7))
             await world.root.delete("service/7")
-            async with world.root.lock("lock"):
+            async with world.root.lock("lock", owner="host pid 1"):
                 await world.root.delete("plain/0")
             await trio.sleep(10)
         listed = [*map(json.loads, (await world.succeed("backup log b --deletions -w json")).splitlines())]

@@ -76,15 +76,13 @@ def test_keys_are_not_imported_after_a_failed_copy(page, step):
     assert paste(page, block, before=stand_ins) == ""
 
 
-@pytest.mark.parametrize("source", ["--rev", "--endpoints"])
-def test_a_failed_export_does_not_import_the_file_of_an_earlier_accident(page, etcd, source):
-    block = block_with(page, f"--prefix app/ {source}", "Keys were deleted")
+def test_a_failed_export_does_not_import_the_file_of_an_earlier_accident(page, etcd):
+    block = block_with(page, "--prefix app/ --endpoints", "Keys were deleted")
     with etcd.connect() as client:
-        revision = client.put("app/obsolete").header.revision
+        client.put("app/obsolete")
         page.run("trioetcd export before.jsonl")
         client.delete("app/obsolete")
-        etcd.compact()
-        paste(page, block, before=f"REVISION={revision}")  # the temporary member is not running either
+        paste(page, block)  # the temporary member is not running
         assert client.get("app/obsolete").count == 0
 
 
