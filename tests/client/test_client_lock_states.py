@@ -289,6 +289,54 @@ async def test_a_lost_acquisition_of_a_caller_that_has_exited_does_not_hinder_th
         assert (lock.state, await lock.locked()) == ("free", False)
 
 
+@pytest.mark.slow(quick_cases=1)
+@for_each_client
+async def test_a_third_callers_release_does_not_give_the_loser_its_successors_guard(flavor, etcd):
+    async def succeed():
+        assert await lock.acquire()
+        steps.append("acquired")
+        await until(flavor, lambda: "checked" in steps)
+
+    async with flavor.connect(etcd.endpoints) as client, flavor.group() as start:
+        lock, steps = client.lock(next(NAMES), ttl=TTL), []
+        await lock.acquire()
+        await client.delete(lock.key)
+        await start(succeed)
+        await until(flavor, lambda: steps)
+        assert await elsewhere(flavor, lock.release) is RuntimeError
+        assert (lock.lost, await guard(lock, client)) == (True, False)
+        assert await elsewhere(flavor, lock.release) is None
+        assert (await outcome(lock.release()), await lock.locked()) == (LeaseLost, False)
+        steps.append("checked")
+
+
+def test_a_task_that_awaits_a_call_of_its_parent_is_the_caller(etcd):
+    async def work(acquiring, releasing, has_acquired, may_release):
+        await acquiring
+        has_acquired.set()
+        await may_release.wait()
+        return lock.lost, await outcome(releasing)
+
+    async def start():
+        has_acquired, may_release = asyncio.Event(), asyncio.Event()
+        task = asyncio.create_task(work(lock.acquire(), lock.release(), has_acquired, may_release))
+        await has_acquired.wait()
+        return task, may_release
+
+    async def main():
+        nonlocal lock
+        async with FLAVORS["asyncio"].connect(etcd.endpoints) as client:
+            lock = client.lock(next(NAMES), ttl=TTL)
+            first = await start()
+            await client.delete(lock.key)
+            for (task, may_release), expected in [(first, (True, LeaseLost)), (await start(), (False, None))]:
+                may_release.set()
+                assert await task == expected
+
+    lock = None
+    asyncio.run(main())
+
+
 def test_the_asyncio_methods_still_look_like_coroutine_functions():
     mock = create_autospec(aio.NamedLock, instance=True)
     for name in ("acquire", "release"):

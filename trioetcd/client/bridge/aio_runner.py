@@ -460,13 +460,15 @@ class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]]
 
     async def _acquire(self, caller: Actor | None, *, blocking: bool, timeout: float | None) -> bool:
         acquisition = self._prepare(self.runner.block_of, is_block=False, blocking=blocking, timeout=timeout)
-        acquisition.caller = caller or acquisition.caller
+        acquisition.creator = caller
         with suppress(trio_api.LockTimeout), self._acquiring(acquisition):
             await self.runner.enter(acquisition.hold)
             return True
         return False
 
     async def _release(self, caller: Actor | None) -> None:
+        if self._acquisitions.has_caller(self.runner.actor()):
+            caller = None
         with self._releasing(is_block=False, caller=caller) as acquisition:
             if acquisition is not None:
                 await self.runner.leave(acquisition.hold, _Ending.COMPLETED)
