@@ -11,6 +11,7 @@ from tests.fairness.limited import PROTOCOLS, REFUSED, limited
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from tests.proxy.rig import PROXY_URL, create, drain, proxied, values
 from trioetcd.api import messages as m
+from trioetcd.api.services import PROBE_READ
 from trioetcd.client import EtcdError, connect
 from trioetcd.net.http11 import ClientConnection
 
@@ -114,3 +115,16 @@ async def test_a_limited_proxy_still_reports_a_lost_quorum(autojump_clock, tmp_p
             await member.stop()
         await trio.sleep(10)
         assert [await probe(world, path) for path in ("/livez", "/health", "/readyz")] == [200, 503, 503]
+
+
+@pytest.mark.parametrize("namespace", [b"", b"tenant/"])
+async def test_a_probe_takes_no_turn_unlike_other_reads_of_its_key(autojump_clock, tmp_path, namespace):
+    async with (
+        limited(tmp_path, "default: {calls-per-second: 1}") as world,
+        proxied(world.cluster, namespace=namespace) as proxy,
+    ):
+        for request, is_free in [(PROBE_READ, True), (m.RangeRequest(key=PROBE_READ.key), False)]:
+            started_at = trio.current_time()
+            for _ in range(10):
+                await proxy.call(request)
+            assert (trio.current_time() - started_at < 1) == is_free

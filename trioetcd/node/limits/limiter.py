@@ -21,6 +21,7 @@ A client that retries immediately would cost as much when refused as when served
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -89,7 +90,7 @@ class Limiter(CallLimiter):
     def queue(
         self, client: Client, name: str, request: object, context: CallContext, size_bytes: int, seconds_max: float, /
     ) -> Ticket | None:
-        is_free = name in (_RENEWAL, "MemberList") or request == PROBE_READ
+        is_free = name in (_RENEWAL, "MemberList") or _is_probe_read(request)
         if is_free or (client.allowance is not None and _is_spared(client.allowance, name)):
             return None
         # Permissions are judged as they are now, so that a release with an outdated JWT learns that without waiting.
@@ -189,6 +190,13 @@ class Limiter(CallLimiter):
             await trio.sleep(min(PAUSE_SECONDS, seconds_left() / 2))
         finally:
             self._paused_bytes -= size_bytes
+
+
+def _is_probe_read(request: object) -> bool:
+    """A proxy may have added its namespace to the key."""
+    if not (isinstance(request, m.RangeRequest) and request.key.endswith(PROBE_READ.key)):
+        return False
+    return replace(request, key=PROBE_READ.key) == PROBE_READ
 
 
 def _is_spared(allowance: Allowance, name: str) -> bool:
