@@ -11,6 +11,7 @@ import trio
 import trustme
 
 from tests.client.entry_points import ENTRY_POINTS
+from tests.harness.password_hashes import salted_hash
 from tests.harness.servers import free_ports, lone_member, running
 from trioetcd.api import messages as m
 from trioetcd.client import AuthFailed, EtcdError, Tls, connect
@@ -104,7 +105,9 @@ CHANGES = {
     "disabled": lambda admin: set_auth(admin, is_enabled=False),
     "disabled and enabled": restart_auth,
     "role added": add_role,
-    "password set again": lambda admin: admin.call(m.AuthUserChangePasswordRequest(name="alice", password="pw")),
+    "password hashed again": lambda admin: admin.call(
+        m.AuthUserChangePasswordRequest(name="alice", hashedPassword=salted_hash("pw", next(NUMBERS)))
+    ),
 }
 
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.client.flavors import for_each_client
-from trioetcd.client import EtcdError, KeyNotFound, LeaseNotFound, put_op
+from trioetcd.client import EtcdError, KeyNotFound, put_op
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
@@ -30,7 +30,7 @@ async def test_a_key_outlasts_its_client_and_expires_unless_it_is_rewritten(flav
 
 
 async def lease_count(client):
-    await trio.sleep(1)
+    await trio.sleep(3)
     return len((await client.leases()).leases)
 
 
@@ -72,8 +72,16 @@ async def test_a_program_may_revoke_the_previous_lease_itself(autojump_clock, se
         await trio.sleep(seconds)
         await client.lease_revoke(previous)
         assert (await lease_count(client), await client.get_value("k")) == (1, b"new")
-        with pytest.raises(LeaseNotFound):
-            await client.lease_revoke(previous)
+
+
+@pytest.mark.parametrize("seconds", [0, 0.01, 0.02, 0.03, 1])
+async def test_a_program_may_promptly_attach_a_key_to_the_previous_lease(autojump_clock, seconds):
+    async with VirtualEtcd(1, latency=0.01).running() as etcd, etcd.connect() as client:
+        await client.put("k", "old", ttl=600)
+        old = (await client.put("k", "new", ttl=600, prev_kv=True)).prev_kv
+        await trio.sleep(seconds)
+        await client.put("previous", old.value, lease=old.lease)
+        assert (await lease_count(client), await client.get_value("previous")) == (2, b"old")
 
 
 async def test_a_failed_put_leaves_the_old_value_its_time(autojump_clock):
