@@ -32,6 +32,9 @@ def check_unattended(limit_bytes: int, seconds: float) -> None:
             try:
                 trio.run(_serve, everyone, seconds)
                 _wait_for_backup(members[0], folder)
+            except BaseException:
+                print(*(f"-- {member.directory}/{member.name}\n{member.log_tail(40)}" for member in everyone), sep="\n")
+                raise
             finally:
                 backup.terminate()
         assert backup.returncode == 0
