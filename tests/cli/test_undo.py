@@ -100,7 +100,7 @@ async def test_expiries_are_omitted_and_keys_stay_text(autojump_clock):
             "first_key_base64": "Gwr/",
             "last_key_base64": "Gwr/",
         }
-        assert (await world.run("undo 3")).stderr.endswith("with a lease that has ended:\n  'expires'\n")
+        assert (await world.run("undo 3")).stderr.endswith("ended:\n  'expires'\nError: no key could be put back\n")
         assert await contents(world.root) == {}
 
 
@@ -201,6 +201,7 @@ COPIES = pytest.mark.parametrize("command", ["import keys", "import -", "import 
 async def test_a_skipped_registration_fails_the_command_which_names_the_flag(autojump_clock, command):
     async with open_world() as world:
         await world.root.put("service/7", "10.0.0.1", lease=await world.root.lease_grant(600, lease_id=7))
+        await world.root.put("of the same lease", "v", lease=7)
         await world.root.put("z", "v")
         before = await contents(world.root)
         run = await save_and_lose(world, command)
@@ -222,8 +223,9 @@ async def test_the_lease_of_a_skipped_lock_never_comes_back_but_its_other_keys_d
             await world.root.put(key, "", lease=7)
         await world.root.txn(success=[put_op(f"b/{number}", "") for number in range(120)])
         run = await save_and_lose(world, command)
-        for _ in range(2):
-            assert (await run()).exit_code == 0
+        for is_first in (True, False):
+            assert (result := await run()).exit_code == 0
+            assert "new lease, which nobody renews" in result.output or not is_first
             (lease,) = (await world.root.call(m.LeaseLeasesRequest())).leases
             assert lease.ID != 7
             leased = {key: value for key, value in (await contents(world.root)).items() if value[1]}

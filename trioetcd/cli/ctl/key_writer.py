@@ -49,6 +49,7 @@ class KeyWriter:
         self._keeps_registrations = keeps_registrations
         self._skips_ended = skips_ended
         self._locking: set[int] = set()  # the leases of skipped keys
+        self._undecided: set[int] = set()  # those that --keep-registrations may grant; a substitute would strand keys
         self._ttls: dict[int, int] = {}
         self._granted: dict[int, int] = {}  # the ID in the cluster, for each in the lines
         self._new_leases: set[int] = set()
@@ -59,6 +60,8 @@ class KeyWriter:
         """Call this for every line before `write` gets the first lease. A later line may forbid granting it."""
         if isinstance(line, KeyLine) and (is_lock if self._keeps_registrations else is_place)(*line):
             self._locking.add(line.lease)
+            if not is_lock(*line):
+                self._undecided.add(line.lease)
 
     async def write(self, lines: Iterable[LeaseLine | KeyLine]) -> None:
         """Write the lines, and print the result. Raises `Refusal` at the end if a registration may be missing."""
@@ -90,8 +93,11 @@ class KeyWriter:
     async def _flush(self) -> None:
         raise_if_interrupted()
         tally, batch = self._tally, self._batch
-        await self._drop_ended()
+        if self._skips_ended:
+            await self._drop_ended()
         await self._drop_doubtful()
+        if self._undecided:
+            await self._drop_ended()
         needed = (self._new_leases - self._locking).union(line.lease for line in batch.values())
         await self._grant({one for one in needed if one not in self._granted})
         written = await self._put_batch(needed)
@@ -108,7 +114,9 @@ class KeyWriter:
 
     async def _drop_ended(self) -> bool:
         """Return whether any key was dropped."""
-        leases = {line.lease for line in self._batch.values() if line.lease and self._skips_ended}
+        leases = {line.lease for line in self._batch.values() if line.lease}
+        if not self._skips_ended:
+            leases &= self._undecided
         ended = leases - (await granted_ttls(self._client, leases)).keys()
         for line in [line for line in self._batch.values() if line.lease in ended]:
             self._tally.ended.add(self._batch.pop(line.key).key)

@@ -26,8 +26,8 @@ async def undo(call: Invocation, revision: int, prefix: str, *, keep_registratio
     """Put back the keys that REVISION deleted, as listed by `history --deletions`.
 
     The keys get their former values and leases, and new revisions. A key that has been written or deleted since is left
-    alone, so the command can be repeated. The keys of locks, elections and ended leases are skipped and named. If one
-    of those may be a service's registration, the exit status is 1.
+    alone, so the command can be repeated. The keys of locks, elections and ended leases are skipped and named. If that
+    leaves none, or if one may be a service's registration, the exit status is 1.
 
     The command first reads all deleted keys and values into memory, so that a compaction cannot interrupt it. It then
     writes them in batches, not atomically. It works with the same versions of etcd as `history`.
@@ -39,6 +39,8 @@ async def undo(call: Invocation, revision: int, prefix: str, *, keep_registratio
         raise Refusal(f"{error.message}: pass a --prefix under which this user may read and write all keys") from error
     writer = KeyWriter(call.client, tally, only_missing=True, keeps_registrations=keep_registrations, skips_ended=True)
     await writer.write(lines)
+    if not (tally.count or tally.kept):
+        raise Refusal("no key could be put back")
 
 
 async def _deleted(client: Client, prefix: bytes, revision: int, deleted_again: KeyList) -> Iterable[KeyLine]:
