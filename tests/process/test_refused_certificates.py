@@ -166,6 +166,14 @@ def test_a_revocation_closes_only_the_connections_of_that_certificate(tmp_path):
         assert receives(other, b"events")
 
 
+def test_a_leftover_crl_flag_does_not_stop_a_member_without_peer_tls(tmp_path):
+    authority = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), tmp_path)
+    flags = [f"--peer-trusted-ca-file={authority.file.path}", f"--peer-crl-file={tmp_path / 'absent'}"]
+    member = lone_member("trioetcd", tmp_path, extra=flags)
+    with running(member):
+        assert renews(member)
+
+
 def enable_auth(member):
     assert ctl(member, "user", "add", "root:pw").exit_code == 0
     result = ctl(member, "auth", "enable")

@@ -50,7 +50,8 @@ def member_tls(
         )
     others = [url for member in config.initial_members for url in member.peer_urls]
     if peers is not None or _secure(others) or _is_given(config.peer_tls):
-        dialling = TlsClient(settings, log=log)
+        # A member whose peer port admits everyone gains nothing from a CRL, so a leftover flag must not stop it.
+        dialling = TlsClient(settings if peers else replace(settings, revoked=None), log=log)
     return MemberTls(clients, peers, dialling)
 
 
