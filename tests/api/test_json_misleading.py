@@ -24,6 +24,8 @@ REFUSED = [
     (m.PutRequest, {**KEY, "ttl": 0.5}, "lease"),
     *((m.TxnRequest, {name: [ABSENT], **PUT}, "compare") for name in ("compares", "Compare", "comapre", "cmp", "if")),
     (m.TxnRequest, {"compares": {**KEY, "version": 0}, "compare": [], **PUT}, "compare"),
+    (m.TxnRequest, {"comparisons": [{**KEY, "version": 0}], **PUT}, "compare"),
+    (m.TxnRequest, {"comapre": [{"value": "eHh4" * 2000, **KEY}], **PUT}, "compare"),
     (m.TxnRequest, {"success": [{"request_delete_range": {**KEY, "prefix": True}}]}, "range_end"),
     (m.TxnRequest, {"failure": [{"requestTxn": {"success": [{"request_put": {**KEY, "ttl": 1}}]}}]}, "lease"),
 ]
@@ -39,6 +41,7 @@ HARMLESS = [
     (m.PutRequest, KEY, {"prefix": True, "metadata": {"ttl": 60}}),
     (m.TxnRequest, PUT, {"compares": [], "comment": "compare", "compact": True, "compared": None}),
     (m.TxnRequest, PUT, {"tags": [{"key": "a", "value": "b"}], "company": {"key": "c"}, "trace": {"target": "d"}}),
+    (m.TxnRequest, PUT, {"meta": {"key": "job", "target": "prod", "result": 0}}),
     (m.TxnRequest, PUT, {"finally": [{"request_txn": {"compare": [ABSENT]}}]}),
     (m.TxnRequest, {"compare": [ABSENT], **PUT}, {"compares": [ABSENT]}),
 ]

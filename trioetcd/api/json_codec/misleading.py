@@ -16,8 +16,11 @@ VALUE_BYTES_MAX: Final = 4096
 """How much of a value the rules need."""
 
 _FIRST_OBJECT: Final = re.compile(rb"(?:\[\s*)?\{[^{}\[\]]*")  # up to its first nested value
-_KEY: Final = re.compile(rb'"key"\s*:')
-_ONLY_IN_COMPARISONS: Final = re.compile(rb'"(?:target|result)"\s*:')
+_OPERAND: Final = re.compile(rb'"(?:key|value)"\s*:')
+_OPERATOR: Final = re.compile(
+    rb'"target"\s*:\s*(?:"(?:VERSION|CREATE|MOD|VALUE|LEASE)"|[0-4]\b)'
+    rb'|"result"\s*:\s*"(?:EQUAL|GREATER|LESS|NOT_EQUAL)"'
+)
 _POSITIVE: Final = re.compile(rb'"?[0.]*[1-9]')
 _SIMILARITY_MIN: Final = 0.75  # "comapre" has 0.86, and "company" 0.71
 _NAME_CHARACTERS_MAX: Final = 32
@@ -48,10 +51,11 @@ class Rule(NamedTuple):
 def _holds_comparisons(name: str, value: bytes) -> bool:
     """A list of tags also has keys and values, so those count only under a name that resembles `compare`."""
     first = _FIRST_OBJECT.match(value)
-    if first is None or not _KEY.search(first[0]):
+    if first is None or not _OPERAND.search(first[0]):
         return False
-    similarity = SequenceMatcher(None, name[:_NAME_CHARACTERS_MAX].lower(), "compare").ratio()
-    return similarity >= _SIMILARITY_MIN or _ONLY_IN_COMPARISONS.search(first[0]) is not None
+    name = name[:_NAME_CHARACTERS_MAX].lower()
+    is_similar = name.startswith("compar") or SequenceMatcher(None, name, "compare").ratio() >= _SIMILARITY_MIN
+    return is_similar or _OPERATOR.search(first[0]) is not None
 
 
 _PREFIX: Final = Rule(
