@@ -66,7 +66,7 @@ async def test_ten_windows_show_save_and_follow_their_keys(route: str, tmp_path:
             for key, page in pages.items():
                 await shows(page, "theirs")
                 await lists(page, [*KEYS, "other"])
-                assert await page.value(texts(".history code")) == ["theirs", f"saved in {key}", "first"]
+                await page.wait(f"{texts('.history code')}.join() === 'theirs,saved in {key},first'")
                 await says(page, "The member is up", "#state")
                 assert page.problems == []
 
