@@ -248,7 +248,7 @@ async def test_undoing_a_deletion_frees_a_lock_delivers_a_claimed_item_and_keeps
             await holders.start(hold, queue.work(ttl=600))
             await client.delete("app/", prefix=True)
         await client.put("app/a", "later")
-        deleted_at = int(re.search(r"(\d+)\t\d+ keys\tapp/a to ", await trio.to_thread.run_sync(page.run, history))[1])
+        deleted_at = int(re.search(r"(\d+)\t\d+ keys\t", await trio.to_thread.run_sync(page.run, history))[1])
         await trio.to_thread.run_sync(page.run, f"REVISION={deleted_at}\n{put_back}")
         async with client.lock("app/lock", timeout=30), queue.work(timeout=30) as item:
             assert item == b"job"

@@ -6,7 +6,7 @@ import os
 import re
 import shutil
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
@@ -20,8 +20,15 @@ from tests.process.client import call, everything, put
 from tests.process.restore_steps import before_each_step, contents, outcome_of, restore
 from tests.process.snapshots import save
 from tests.process.switching import run, switched
+from trioetcd.cli.files.restoring import complete_restore
+from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.embed import embed
+from trioetcd.log import null_logger
+from trioetcd.storage.disk.filesystem import OsFileSystem
+from trioetcd.storage.engine.leveldb import LevelEngine
+from trioetcd.storage.large_deletions import Mark
+from trioetcd.storage.schema import POSITION
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -204,6 +211,17 @@ def test_a_restore_continues_above_a_force_that_only_a_part_of_the_directory_sho
     leave(snapshot, member)
     with running(member):
         assert state(member) == (2 + 2 * GAP, "saved")
+
+
+@pytest.mark.parametrize("is_readable", [True, False], ids=["killed during a large deletion", "garbled"])
+def test_the_former_position_does_not_block_a_restore(member: Server, snapshot: Path, is_readable: bool) -> None:
+    with closing(LevelEngine.open(member.data_dir / "member/db", create=False)) as engine:
+        engine.write([(POSITION, Mark(4, engine.get(POSITION)).encode() if is_readable else b"\xc1")], sync=True)
+    leave(snapshot, member)
+    complete_restore(MemberConfig(name="m1", data_dir=member.data_dir), OsFileSystem(), null_logger())
+    assert contents(member.data_dir, None) == (2 + GAP, b"saved")
+    with stopped_member(member.data_dir).open_state() as machine:
+        assert (machine.lineage.record.floor == 3 + GAP // 2) == is_readable
 
 
 def test_a_store_that_was_bumped_very_far_is_refused_with_the_bump_to_use(member: Server, snapshot: Path) -> None:

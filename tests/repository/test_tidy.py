@@ -125,7 +125,10 @@ BANS = (
     Ban(
         "os.open",
         "files are opened by the file system that is passed in",
-        owners=(*DISK, LIVE_FILES, "log/files.py", "cli/output_file.py", "storage/disk/durability.py"),
+        owners=(
+            *(*DISK, LIVE_FILES, "log/files.py", "cli/output_file.py", "storage/disk/durability.py"),
+            "storage/disk/descriptors.py",  # opens /dev/null in a forked child
+        ),
     ),
     Ban(
         "os.environ",

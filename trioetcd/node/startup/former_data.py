@@ -1,7 +1,7 @@
 """Reads what a restore keeps from the data that it replaces: the members, and the revisions that clients have seen.
 
-That data is often damaged, or too large for the member's memory. So this loads no index, and uses whichever of the
-database and the WAL is readable.
+That data is often damaged, or too large for the member's memory. So this loads no index, and skips a damaged WAL.
+Without the database, the WAL helps only if it begins with the cluster's first entry.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from trioetcd.config.layout import Layout
 from trioetcd.log import Logger
 from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.node.startup.marks import read_directory_id
+from trioetcd.node.startup.restore import UNREADABLE
 from trioetcd.raft.types import Entry, EntryType, HardState
 from trioetcd.storage.disk.filesystem import FileSystem
 from trioetcd.storage.engine import Engine, EngineDamage
 from trioetcd.storage.engine.closed_copy import open_copy
 from trioetcd.storage.internal_ops import RevisionsSkipped
+from trioetcd.storage.large_deletions import roll_back
 from trioetcd.storage.machine import AppliedPosition, load_position
 from trioetcd.storage.members import MalformedContext, Member
 from trioetcd.storage.mvcc.gaps import SKIPPED_REVISIONS, floor_above
@@ -50,13 +52,18 @@ def read_former_data(layout: Layout, filesystem: FileSystem, log: Logger) -> For
         try:
             with open_copy(layout.database, is_empty=is_empty) as engine:
                 return read_open_data(engine, layout, filesystem)
-        except (EngineDamage, WalDamage, MalformedContext, MalformedProposal) as damage:
-            log.warning("the former data is missing or damaged, so its revisions may be unknown", reason=str(damage))
+        except (EngineDamage, WalDamage, MalformedContext, MalformedProposal, *UNREADABLE) as damage:
+            log.warning(
+                "the former data is missing or damaged, so its revisions may be unknown",
+                reason=str(damage),
+                remedy='if that is so on every member, see "Skipped revisions" in docs/RECOVERY.md',
+            )
     return FormerData()
 
 
 def read_open_data(engine: Engine, layout: Layout, filesystem: FileSystem) -> FormerData:
-    """Like `read_former_data`, for an open database. Raises errors for damage too."""
+    """Like `read_former_data`, for an open copy of the database. Raises errors for damage too."""
+    roll_back(engine)  # the member may have been killed during a large deletion
     applied = load_position(engine)
     wal = SalvagedLog(filesystem, layout.wal, after=applied.index)
     entries = list(wal)
