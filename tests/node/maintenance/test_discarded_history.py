@@ -66,6 +66,20 @@ async def test_a_deletion_soon_after_a_bulk_load_stays_although_its_tombstones_a
         assert compacted(cluster) < 0
 
 
+async def test_a_deletion_whose_tombstones_exceed_the_quota_stays_until_a_write_is_refused(autojump_clock):
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
+        for number in range(77):
+            await cluster.client.put(f"live/{number}".ljust(5000), bytes(5000))
+        await trio.sleep(60)
+        await cluster.client.delete("live/", prefix=True)
+        await trio.sleep(60)
+        assert compacted(cluster) < 0
+        with pytest.raises(NoSpace):
+            await cluster.client.put("later", "")
+        await trio.sleep(15)
+        await cluster.client.put("later", "")
+
+
 async def test_a_follower_with_a_smaller_storage_quota_compacts(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=10 * QUOTA) as cluster:
         leader = await cluster.wait_leader()
