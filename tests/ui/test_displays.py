@@ -200,18 +200,18 @@ def proxy_port(server: Server, tmp_path) -> Iterator[int]:
         yield port
 
 
-@pytest.mark.parametrize("host", ["localhost", "proxy.example"])
+@pytest.mark.parametrize("host", ["localhost", "proxy.internal", "proxy.example"])
 async def test_the_dashboard_works_behind_a_reverse_proxy_with_a_path_prefix(
     server: Server, proxy_port: int, tmp_path, monkeypatch: pytest.MonkeyPatch, host: str
 ) -> None:
-    monkeypatch.setattr(browser, "FLAGS", (*browser.FLAGS, "--host-resolver-rules=MAP proxy.example 127.0.0.1"))
+    monkeypatch.setattr(browser, "FLAGS", (*browser.FLAGS, "--host-resolver-rules=MAP proxy.* 127.0.0.1"))
     origin = f"http://{host}:{proxy_port}"
     put(server, "key", "first")
     async with dashboard(server, tmp_path, "cluster") as page:
         await says(page, "The member is up", "#state")
         await page.open(f"{origin}/tools/etcd/ui#/keys?key=key")
-        if host != "localhost":  # without TLS, the member cannot tell this name from another site
-            await says(page, f"--cors={origin}", "#notices")
+        if host == "proxy.example":  # without TLS, the member cannot tell this name from another site
+            await says(page, f"--cors={origin}", ".problem")
             server.stop()
             server.command = [*server.command, f"--cors={origin}"]
             server.spawn()

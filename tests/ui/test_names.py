@@ -240,10 +240,16 @@ async def test_binary_names_are_typed_in_hexadecimal_by_choice(server: Server, t
 
 
 async def test_a_search_finds_a_full_name_in_its_folder_and_ignores_case(server: Server, tmp_path) -> None:
-    for key in ("app/db/host", "app/db/port", "app/ΟΔΟΣΑ"):
+    for key in ("app/", "app/map", "app/db/host", "app/db/port", "app/ΟΔΟΣΑ"):
         put(server, key, "")
     async with dashboard(server, tmp_path, "keys?prefix=app/") as page:
-        for search, found in (("app/db/host", "app/db/host"), ("οδος", "app/ΟΔΟΣΑ"), ("P/DB/P", "app/db/port")):
+        for search, found in (
+            ("app/db/host", "app/db/host"),
+            ("οδος", "app/ΟΔΟΣΑ"),
+            ("P/DB/P", "app/db/port"),
+            ("ap", "app/map"),
+            ("app/", "app/"),
+        ):
             await find(page, search)
             await lists(page, [found])
 

@@ -60,15 +60,23 @@ export async function listFolder(scope, { limit, revision }, signal) {
 
 const fold = (text) => text.toLowerCase().toUpperCase().normalize(); // lower case alone has two forms of sigma
 
-/** Return a test of whether a key contains `search`, either as text in any case or as bytes. */
-export function matcher(search) {
-  const [text, binary] = [fold(search), toBinary(fromName(search))];
-  return (key) => fold(nameOf(key)).includes(text) || toBinary(key).includes(binary);
+/**
+ * Return a test of whether a key contains `search`, either as text in any case or as bytes.
+ *
+ * A match may begin in `prefix`, as a pasted name does. It must end after it, or every key would match.
+ */
+export function matcher(search, prefix) {
+  const tests = [(bytes) => fold(nameOf(bytes)), toBinary].map((convert) => {
+    const wanted = convert(fromName(search));
+    const from = convert(prefix).length - wanted.length + 1;
+    return (key) => convert(key).includes(wanted, from) || (from === 1 && convert(key) === wanted);
+  });
+  return (key) => tests.some((test) => test(key));
 }
 
 /** Like `listFolder`, but list the matching keys at any depth. etcd cannot filter, so this reads the names of all keys. */
 export async function searchFolder(scope, { search, limit, revision }, signal) {
-  const [rows, matches] = [new Map(), matcher(search)];
+  const [rows, matches] = [new Map(), matcher(search, scope.prefix)];
   for (let from = scope.start; ; ) {
     const batch = await call("kv/range", { ...rangeOf(scope, from), revision, limit: SEARCH_BATCH_KEYS, keys_only: true }, signal);
     revision ??= batch.header.revision;

@@ -140,7 +140,7 @@ export class KeysView {
 
   async follow(signal) {
     const { scope, limit, place: { search } } = this;
-    const matches = matcher(search);
+    const matches = matcher(search, scope.prefix);
     const load = async (at) => {
       const { rows, total, next, revision } = await (search ? searchFolder : listFolder)(scope, { search, limit, revision: at }, signal);
       Object.assign(this, { rows, total, next });
