@@ -27,7 +27,7 @@ def restore(file: Path, *, initial_cluster: str, skip_hash_check: bool, **option
     The cluster keeps the members that it has now. If a directory is empty, they are those in FILE, or else those in
     the member's flags.
     """
-    from trioetcd.cli.files.restoring import prepare_restore  # noqa: PLC0415 # keeps --help fast
+    from trioetcd.cli.member.restore import prepare_restore  # noqa: PLC0415 # keeps --help fast
 
     flags = {name.replace("_", "-"): value for name, value in options.items() if value is not None}
     prepare_restore(file, flags, os.environ, listing=initial_cluster, skip_hash_check=skip_hash_check)

@@ -1,0 +1,52 @@
+"""Implements `trioetcd restore`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+import click
+
+from trioetcd.cli.commands import product_name
+from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.cli.files.errors import explained
+from trioetcd.cli.member.settings import member_settings
+from trioetcd.cli.process import UMASK
+from trioetcd.cli.process.cleanup import exit_on_signals
+from trioetcd.config.errors import Problems
+from trioetcd.config.layout import Layout
+from trioetcd.config.member import contradictions, parse_initial_cluster
+from trioetcd.node.startup.ownership import BEFORE_RESTORE, how_to_cancel_restore
+from trioetcd.storage.disk.filesystem import OsFileSystem
+from trioetcd.tools.migration.in_place import unused_name
+from trioetcd.tools.migration.pending_restore import leave_snapshot
+from trioetcd.util import file_checks
+
+
+@explained()
+@exit_on_signals()
+def prepare_restore(
+    file: Path, flags: Mapping[str, str], variables: Mapping[str, str], *, listing: str, skip_hash_check: bool
+) -> None:
+    """Leave a snapshot in the data directory that `serve` would use with these flags and variables."""
+    settings = member_settings(flags, variables, data_dir_suffix=product_name())
+    Problems(settings.problems).raise_all()
+    if members := parse_initial_cluster(listing):
+        Problems(contradictions(members[0].name, members)).raise_all()
+    data_dir = settings.value("data-dir") or Path(f"{settings.text('name')}.{product_name()}")
+    if not (settings.value("data-dir") or file_checks.exists(data_dir)):  # a shell lacks the variables of a unit
+        raise click.ClickException(f"{data_dir} does not exist: pass the member's --data-dir or --config-file")
+    os.umask(UMASK)
+    revision = leave_snapshot(file, data_dir, OsFileSystem(), listing=listing, check_hash=not skip_hash_check)
+    if file_checks.exists(Layout(data_dir).member):
+        former = f"It will keep its present data in {unused_name(data_dir / BEFORE_RESTORE)}."
+    else:
+        former = "That directory has no data yet, so check that it is the member's --data-dir."
+    for line in (
+        f"At its next start, the member in {data_dir} will go back to revision {revision} of this snapshot.",
+        former,
+        "Run this command for every member, and then start them all.",
+        f"{how_to_cancel_restore(data_dir)}.",
+    ):
+        click.echo(escape_line(line))
