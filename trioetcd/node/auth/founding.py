@@ -14,7 +14,6 @@ from trioetcd.config.root_password import RootPassword
 from trioetcd.log import Logger
 from trioetcd.node.auth.passwords import Passwords
 from trioetcd.node.environment import Environment
-from trioetcd.node.v2.auth import OPEN_WARNING
 from trioetcd.raft import ProposalDropped, RawNode
 from trioetcd.raft.types import StateType
 from trioetcd.storage.auth.records import ROOT_USER
@@ -23,6 +22,10 @@ from trioetcd.storage.auth.state import FIRST_REVISION
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.requests import encode_proposal
 
+V2_OPEN_WARNING: Final = (
+    "the v2 API has its own users, and is open to every client: enable its authentication and then send "
+    "DELETE /v2/auth/roles/guest as its user root, or remove --enable-v2"
+)
 _READ_SECONDS: Final = 10
 _RETRY_SECONDS: Final = 0.5
 _EMPTY_REVISION: Final = 1
@@ -99,7 +102,7 @@ class Founding:
         is_enabled = self._machine.auth.enabled
         if self._password is not None:
             if self._is_v2_open():
-                self._log.warning(OPEN_WARNING)
+                self._log.warning(V2_OPEN_WARNING)
             if is_enabled:
                 await self._compare(self._password)
         if self._why_off and not is_enabled:

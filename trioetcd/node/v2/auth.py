@@ -27,10 +27,6 @@ _ENABLED: Final = AUTH_PATH + b"/enabled"
 _USERS: Final = AUTH_PATH + b"/users"
 _ROLES: Final = AUTH_PATH + b"/roles"
 
-OPEN_WARNING: Final = (
-    "the v2 API has its own users, and is open to every client: enable its authentication and then send "
-    "DELETE /v2/auth/roles/guest as its user root, or remove --enable-v2"
-)
 _ROOT_ROLE: Final = Role(name=ROOT, access=EVERYTHING)
 
 
