@@ -52,8 +52,14 @@ class Program(Generic[T]):
 
     def run(self, overrun: asyncio.Future[str]) -> T:
         """Raise StillRunning with the message in `overrun`, if that is done first."""
+        loop = self._loop
         try:
-            with _anyio_threads_in_executor(self._loop), separate_task_lists(self._loop), _noting_gathers(self._loop):
+            with (
+                _anyio_threads_in_executor(loop),
+                separate_task_lists(loop),
+                _noting_gathers(loop),
+                loop.threads.keeping_order(),
+            ):
                 result = self._run(overrun)
         except BaseException as error:
             for other in self._unhandled:

@@ -225,7 +225,6 @@ class AioVirtualEtcd:
             stack.enter_context(self._clocks.installed(loop))
             self._etcd._logs.begin_test(self._clocks.log_time)  # noqa: SLF001 # not API
             stack.enter_context(self._etcd._logs.recording(partial(_author, loop)))  # noqa: SLF001 # not API
-            stack.enter_context(loop.threads.keeping_order())
             stack.enter_context(self._until_end)
             return Program(loop, main()).run(overrun)
 
