@@ -92,6 +92,8 @@ def _disagreements(gateway: Gateway, cls: type, bodies: list[bytes]) -> list[str
         theirs = None if status == 200 or str(answer["error"]).startswith("etcdserver: ") else str(answer["error"])
         if theirs is not None and _is_taken_since_3_6(theirs, body):
             continue
+        if theirs is None and "put its conditions in compare" in (ours or "") and b'"compare"' not in body:
+            continue  # a deliberate difference: etcd ignores the misspelled field
         if (ours is None) != (theirs is None) or (theirs is not None and (status, answer["code"]) != (400, 3)):
             found.append(f"{body[:120]!r}: etcd {status} {theirs!r}, we {ours!r}")
     return found

@@ -196,7 +196,7 @@ async def test_a_snapshot_that_is_saved_before_discarding_restores_the_discarded
     else:
         await pair.promote()
         pair = pair.reversed()
-        await pair.standby_client.call(m.AuthUserAddRequest(name="only here", password="pw"))
+        await add_user_although_retired(pair.standby, "only here")
         await pair.source_client.delete("only/", prefix=True)
     await pair.source_client.compact(await take_locks(pair.source_client, 40))
     with pytest.raises(Diverged, match=r"Save a snapshot .* then run `trioetcd standby rejoin --discard-local-data`"):

@@ -130,19 +130,19 @@ async def test_a_stale_page_dims_a_draft_once(server: Server, tmp_path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("search", "found"), [("", "250 keys, showing the first 200 rows"), ("f", "The first 200 matching keys")]
+    ("search", "found"), [("", "250 keys, showing the first 200 rows"), ("n", "The first 200 matching keys")]
 )
 async def test_later_keys_take_the_place_of_deleted_ones(server: Server, tmp_path, search: str, found: str) -> None:
-    keys = [f"f/{number:03}" for number in range(500)]
+    keys = [f"f/n{number:03}" for number in range(500)]
     for start in range(0, len(keys), 100):
         call(server, "/v3/kv/txn", {"success": [{"request_put": {"key": b64(key)}} for key in keys[start:][:100]]})
     async with dashboard(server, tmp_path, f"keys?prefix=f/&search={search}") as page:
         await lists(page, keys[:200])
-        call(server, "/v3/kv/deleterange", {"key": b64("f/"), "range_end": b64("f/250")})
+        call(server, "/v3/kv/deleterange", {"key": b64("f/"), "range_end": b64("f/n250")})
         await lists(page, keys[250:450])
         assert await page.value(texts(".found")) == [found]
         if not search:
-            call(server, "/v3/kv/deleterange", {"key": b64("f/440"), "range_end": b64("f0")})
+            call(server, "/v3/kv/deleterange", {"key": b64("f/n440"), "range_end": b64("f0")})
             await page.wait(f"{texts('.found')}[0] === '190 keys' && !{link('Show more')}")
 
 
