@@ -139,9 +139,7 @@ class Watcher:
             if is_permitted:
 
                 def may_be_denied() -> bool:
-                    """The proxy creates a watch again when it reconnects, and permissions may have changed."""
-                    is_proxied = user == GUEST and route.url == PROXY_URL
-                    return is_proxied and False in self._clients.permissions(request, access_changes)
+                    return user == GUEST and False in self._clients.permissions(request, access_changes)
 
                 can_send = route.transport == "grpc" and user != GUEST
                 await self._receive(stream, response, records, may_be_denied, can_send=can_send)
@@ -173,6 +171,7 @@ class Watcher:
                 if any(message in response.cancel_reason for message in STALE_TOKEN):
                     return
                 if ErrorKind.PERMISSION_DENIED.message in response.cancel_reason and may_be_denied():
+                    self._check_resumable(records[watch_id], response.compact_revision)
                     return
                 is_compacted = records[watch_id].first_revision < response.compact_revision <= self._model.compacted
                 assert is_compacted or watch_id in canceling, f"a watch was wrongly canceled: {response}"
@@ -189,6 +188,15 @@ class Watcher:
             if can_send and (response.created or self._random.random() < 0.2):
                 stream.send(self._next_request(records, [one for one in active if one not in canceling], canceling))
             response = await stream.receive()
+
+    def _check_resumable(self, record: WatchRecord, revision: int) -> None:
+        """A watch that has lost access names the revision at which it can resume without missing an event."""
+        if not record.created_revision:
+            return
+        received = {one.kv.mod_revision for one in record.events()}
+        due = {one.kv.mod_revision for one in self._model.events if record.wants(one)}
+        missed = sorted(one for one in due - received if record.first_revision <= one < revision)
+        assert not missed, f"a revoked watch that resumes at {revision} would miss the revisions {missed}"
 
     def _next_request(self, records: dict[int, WatchRecord], active: list[int], canceling: set[int]) -> m.WatchRequest:
         if self._random.random() < (0.7 if len(records) > 2 else 0.3):
