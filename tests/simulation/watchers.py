@@ -11,7 +11,6 @@ from random import Random
 import trio
 
 from tests.harness.watch_checks import WatchRecord, check_watch
-from tests.proxy.rig import PROXY_URL
 from tests.simulation.clients import PASSWORD, Clients, Route
 from tests.simulation.model import GUEST, Model
 from tests.simulation.requests import ALL_KEYS, KEYS
