@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import signal
 import sys
@@ -17,7 +18,6 @@ from typing import Any
 import pytest
 
 from tests.harness.tiers import DEFERRED, EXPECTED_SKIPS, QUICK_VARIABLE, Unavailable
-from tests.long_tests import find_long
 from trioetcd.testing.simulation import seeded_scheduler
 
 _PASSED_KEY = "trioetcd/passed-in-quick-run"
@@ -32,7 +32,7 @@ sys.modules["eventlet"] = None
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="defer tests that are marked slow or need external programs")
     parser.addoption("--remaining", action="store_true", help="run the tests that did not pass in the last --quick run")
-    parser.addoption("--long", choices=("exclude", "only"), help="what to do with the tests in long_tests.txt")
+    parser.addoption("--long", choices=("exclude", "only"), help="what to do with the tests that are marked long")
     parser.addoption("--scheduler-seed", type=int, default=0, help="try another order of Trio's tasks (default: 0)")
 
 
@@ -46,6 +46,11 @@ def pytest_configure(config: pytest.Config) -> None:
         "markers",
         "slow(unless={}, quick_cases=0): runs in `make test-all` with a longer timeout, "
         "except for the cases with the given parameters, or a sample of the given size",
+    )
+    config.addinivalue_line(
+        "markers",
+        "long(when=None): left out by CI and run before a release; "
+        "`when` selects cases, and takes the test's parameters by name",
     )
     os.environ[QUICK_VARIABLE] = "1" if config.option.quick else ""
     if find_spec("hypothesis"):  # The certificate matrix also runs in an environment without it.
@@ -124,11 +129,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             if not item.get_closest_marker("timeout"):
                 item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_SECONDS))
     if config.option.long:
-        ids = {item.nodeid for item in items}
-        long, outdated = find_long(ids)
-        if outdated and config.args_source is not config.ArgsSource.ARGS:
-            raise pytest.UsageError(f"these lines of long_tests.txt match no test: {outdated}")
-        _deselect(config, items, long if config.option.long == "exclude" else ids - long)
+        wants_long = config.option.long == "only"
+        _deselect(config, items, {item.nodeid for item in items if _is_long(item) != wants_long})
     if config.option.remaining:
         # Only a recorded pass deselects a test, so no test can fall between the two runs.
         _deselect(config, items, set(config.cache.get(_PASSED_KEY, [])))
@@ -173,6 +175,14 @@ def _find_slow(items: list[pytest.Item]) -> list[pytest.Item]:
 
 def _is_exempt(item: pytest.Item, parameters: dict[str, object] | None) -> bool:
     return parameters is not None and all(item.callspec.params[name] == value for name, value in parameters.items())
+
+
+def _is_long(item: pytest.Item) -> bool:
+    if (mark := item.get_closest_marker("long")) is None:
+        return False
+    if (when := mark.kwargs.get("when")) is None:
+        return True
+    return bool(when(*(item.callspec.params[name] for name in inspect.signature(when).parameters)))
 
 
 def _start_long_files_first(items: list[pytest.Item]) -> None:

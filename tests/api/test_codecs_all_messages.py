@@ -213,6 +213,7 @@ def _outcome(decode: Callable[[type, bytes], Any], cls: type, text: bytes) -> ob
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda cls: cls.__name__ != "TxnRequest")
 @pytest.mark.parametrize("cls", _WRONG)
 @settings(FAST, max_examples=150)
 @given(data=st.data())

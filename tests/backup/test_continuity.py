@@ -54,6 +54,7 @@ async def overtake(pair: Pair, revision: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda archive: archive == "encrypted")
 @pytest.mark.parametrize("compacted", [0, 5, 9])
 async def test_a_source_that_was_wiped_and_overtook_the_backup_is_not_restored_by_default(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, compacted: int
@@ -96,6 +97,7 @@ async def test_a_source_that_was_restored_from_an_older_snapshot_is_not_restored
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda archive: archive == "encrypted")
 @pytest.mark.parametrize(("writes", "compacts"), [(0, False), (0, True), (3, False), (3, True)])
 async def test_an_ordinary_restart_is_not_a_replacement(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, writes: int, compacts: bool
@@ -255,6 +257,7 @@ async def record_meanwhile(archive, pair, *, unseen):
 
 @pytest.mark.usefixtures("earlier_writers")
 @pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("rotates", [False, True])
 @pytest.mark.parametrize(("unseen", "writes"), [(0, 0), (0, 2), (0, 20), (5, 2)])
@@ -335,6 +338,7 @@ async def test_a_damaged_identity_does_not_make_two_overlapping_backups_contradi
 
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"is_running": False})
+@pytest.mark.long(when=lambda archive: archive == "encrypted")
 @pytest.mark.parametrize("recovery", ["force", "restore"])
 @pytest.mark.parametrize("is_running", [False, True], ids=["restarted backup", "running backup"])
 async def test_a_recovery_that_loses_nothing_is_not_a_replacement(
@@ -368,6 +372,7 @@ async def test_a_recovery_that_loses_nothing_is_not_a_replacement(
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.slow
+@pytest.mark.long(when=lambda seed: seed > 0)
 def test_operator_mistakes_are_detected_and_restarts_are_not_mistaken_for_them(seed: int) -> None:
     assert run_seed(seed)["restores"]
 

@@ -106,6 +106,7 @@ def restores(archive: Backups, expected_hash: int, *flags: str) -> tuple[bool, s
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda is_encrypted: is_encrypted)
 @variants
 async def test_damage_affects_only_the_restores_that_need_the_object(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, is_encrypted: bool
@@ -150,6 +151,7 @@ async def test_damage_never_hides_a_wiped_source(
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda has_identity: has_identity)
 @pytest.mark.parametrize(
     ("has_identity", "is_encrypted", "is_wiped"),
     [(True, False, False), (True, True, True), (False, False, True)],

@@ -48,6 +48,7 @@ async def assert_repaired(archive: Backups, seconds_max: float = 120) -> None:
 
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"name": ""})
+@pytest.mark.long(when=lambda fault: fault != "missing")
 @pytest.mark.parametrize(
     ("name", "fault"),
     [

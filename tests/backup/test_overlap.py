@@ -37,6 +37,12 @@ def writer_of(store, source_id):
 
 
 @pytest.mark.slow
+@pytest.mark.long(
+    when=lambda condition, kind, step: (
+        (condition, kind, step)
+        not in {("obeys", "plain", 20), ("ignores", "plain", 20), ("ignores", "encrypted", 4), ("rejects", "plain", 5)}
+    )
+)
 @pytest.mark.parametrize("step", range(STEPS))
 @pytest.mark.parametrize("kind", ["plain", "encrypted"])
 @pytest.mark.parametrize("condition", CONDITIONS)

@@ -22,6 +22,7 @@ async def archive(pair: Pair) -> Backups:
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda is_encrypted: is_encrypted)
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("years", [[1], [-1], [1, 0], [-1, 0], [-2, -1]], ids=str)
 async def test_a_start_with_a_wrong_clock_neither_shortens_nor_ends_retention(

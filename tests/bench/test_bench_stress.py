@@ -20,6 +20,7 @@ def run(scenarios):
     return stress.measure(parse_arguments([("stress", "")], ["stress", f"--scenarios={scenarios}", *small]))
 
 
+@pytest.mark.long(when=lambda scenario: scenario != "kill")
 @pytest.mark.parametrize("scenario", ["kill", "freeze", "partition"])
 def test_no_request_fails_or_is_duplicated_when_the_leader_fails(scenario):
     result = run(scenario)

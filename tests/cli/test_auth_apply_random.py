@@ -75,6 +75,7 @@ async def reset(world, state: AuthState, history: list) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_run_that_is_interrupted_at_any_request_is_safe_and_is_completed(autojump_clock, monkeypatch, seed):
     random, prunes, updates = Random(seed), seed & 1, seed & 2

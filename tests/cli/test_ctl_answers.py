@@ -17,6 +17,7 @@ def test_every_command_has_a_row_or_makes_no_requests():
 
 @pytest.mark.slow(quick_cases=4)
 @pytest.mark.slow(unless={"name": "put"})
+@pytest.mark.long(when=lambda name: name.startswith(("standby", "member", "join", "make-mirror")))
 @pytest.mark.parametrize(
     ("name", "wire", "kind"),
     [

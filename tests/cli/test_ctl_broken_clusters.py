@@ -205,6 +205,7 @@ def comparable(text: str) -> list[str]:
     return sorted(lines)
 
 
+@pytest.mark.long(when=lambda damage: damage is not alarm)
 @pytest.mark.parametrize("damage", [one_down, one_frozen, no_quorum, alarm, expired_token])
 def test_commands_report_a_broken_cluster_as_etcdctl_does(
     tmp_path: Path, damage: Callable[[list[Server]], None]

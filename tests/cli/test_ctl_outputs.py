@@ -229,6 +229,7 @@ def plain(output: bytes, server: Server) -> str:
     return re.sub(r'((?:raft|Raft)\w*"?\s*:)\s*\d+', r"\1 N", text)
 
 
+@pytest.mark.long(when=lambda kind, write_out: kind == "trioetcd" and write_out != "simple")
 @pytest.mark.parametrize("write_out", FORMATS)
 @pytest.mark.parametrize("kind", ["etcd", "trioetcd"])
 def test_commands_print_what_etcdctl_prints(pair: tuple[Server, Server], write_out: str) -> None:

@@ -107,6 +107,7 @@ main(sys.argv[2:])
 
 @pytest.mark.process
 @pytest.mark.slow
+@pytest.mark.long(when=lambda command, has_tls: command != "grpc-proxy" or not has_tls)
 @pytest.mark.parametrize("has_tls", [True, False])
 @pytest.mark.parametrize("command", ["gateway", "grpc-proxy"])
 def test_a_proxy_reaches_discovered_members_with_the_suggested_flag(

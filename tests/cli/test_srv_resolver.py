@@ -140,6 +140,11 @@ def look_up(command: list[str], scenario: Scenario, folder: Path) -> tuple[bool,
 
 
 @pytest.mark.slow
+@pytest.mark.long(
+    when=lambda name: (
+        name not in {"malformed lines", "more than 1232 bytes", "slow answers", "slow failures outside the zone"}
+    )
+)
 @pytest.mark.process
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_lookup_sends_the_queries_of_etcd(name: str, tmp_path: Path) -> None:

@@ -40,6 +40,9 @@ def test_a_row_that_has_failed_before(name, wire, kind):
 
 
 @pytest.mark.slow
+@pytest.mark.long(
+    when=lambda name: not name.startswith(("Watch", "Client.get", "Client.put", "Client.txn", "Client.lock"))
+)
 @pytest.mark.parametrize("name", ROWS)
 def test_each_row_with_one_disturbance(name):
     number = ROWS.index(name)

@@ -80,6 +80,7 @@ def cancel_everywhere(name, transport, *, stalls=False, timeout=None):
 
 
 @pytest.mark.slow(unless={"name": "Client.put"})
+@pytest.mark.long(when=lambda wire: wire == "json")
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_an_operation_can_be_cancelled_at_each_checkpoint(name, wire):

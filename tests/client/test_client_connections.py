@@ -117,6 +117,7 @@ def test_a_cell_that_has_failed_before(name):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda wire: wire == "json")
 @pytest.mark.parametrize(("wire", "fault"), dict.fromkeys((cell.wire, cell.fault) for cell in CELLS))
 def test_every_cell(wire, fault):
     problems = [problem for cell in CELLS if (cell.wire, cell.fault) == (wire, fault) for problem in judge(cell)]

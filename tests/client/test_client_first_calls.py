@@ -58,6 +58,7 @@ run_together(first_calls, 2)
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @pytest.mark.parametrize("flavor", FLAVORS)
 @pytest.mark.slow
+@pytest.mark.long(when=lambda transport: transport == "json")
 def test_threads_can_make_their_first_calls_concurrently(flavor, transport, pytestconfig):
     with MemoryServer() as etcd:
         command = [sys.executable, "-c", PRELUDE + CLIENTS, flavor, transport, etcd.endpoints[0]]

@@ -110,6 +110,7 @@ async def test_the_proxy_of_etcd_is_refused(tmp_path, kind):
                 await changes_of(client, "k")
 
 
+@pytest.mark.long
 async def test_memory_does_not_grow_with_the_history(tmp_path):
     async def peak_bytes(transport, count):
         async with connect(server.client_url, transport=transport) as client:

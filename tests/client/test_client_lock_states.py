@@ -158,6 +158,7 @@ async def outcome(call):
 
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"member": "healthy"})
+@pytest.mark.long(when=lambda member: member == "restarted")
 @pytest.mark.parametrize("member", ["healthy", "frozen", "restarted"])
 @for_each_client
 async def test_every_method_is_defined_in_every_state(flavor, etcd, delayed, monkeypatch, member):

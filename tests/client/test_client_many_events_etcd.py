@@ -128,6 +128,7 @@ class Faults:
                 await trio.sleep(0.05)
 
 
+@pytest.mark.long(when=lambda kind: kind == "etcd")
 @pytest.mark.parametrize(("kind", "transport"), [("etcd", "json"), ("newest-etcd", "grpc")])
 async def test_a_watch_delivers_ten_thousand_events_from_etcd(kind: str, transport: Transport, tmp_path: Path) -> None:
     if kind == "etcd" and etcd_binary() is None:

@@ -46,6 +46,7 @@ def traffic(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda arrival: arrival == "trickle")
 @pytest.mark.parametrize(("arrival", "is_shared"), [("backlog", False), ("backlog", True), ("trickle", False)])
 async def test_many_workers_need_at_most_three_transactions_per_item(autojump_clock, traffic, arrival, is_shared):
     items, done = [b"%d" % number for number in range(200)], []

@@ -137,6 +137,11 @@ def test_a_block_ends_if_a_handler_raises_as_exit_begins(client, name, use):
 
 
 @pytest.mark.slow
+@pytest.mark.long(
+    when=lambda use, name: (
+        name not in {in_statement: ("lock", "campaign", "register"), in_coroutine: ("lock",)}.get(use, ())
+    )
+)
 @pytest.mark.parametrize("name", MAKERS)
 @pytest.mark.parametrize("use", [in_statement, in_failing_statement, in_function, in_generator, in_coroutine])
 @pytest.mark.usefixtures("without_collector")
@@ -237,6 +242,7 @@ def test_a_refused_second_entry_does_not_end_the_first(client, name):
 
 @pytest.mark.process
 @pytest.mark.slow
+@pytest.mark.long(when=lambda count: count > 300)
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("version", "count"), [("current", 300), ("3.11", 10_000), (NEWEST_PYTHON, 10_000)])
 def test_blocks_under_random_signals_leave_nothing_behind(etcd, tmp_path, version, count):

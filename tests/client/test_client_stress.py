@@ -148,6 +148,7 @@ async def run_programs(
     print("longest overruns:", {name: round(max(host.overruns), 2) for name, host in hosts.items()})  # noqa: T201
 
 
+@pytest.mark.long(when=lambda kind: kind == "newest-etcd")
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRIOETCD_STRESS_SEEDS", "1"))))
 @pytest.mark.parametrize("kind", ["trioetcd", "newest-etcd"])
 def test_concurrency_recipes_stay_correct_when_leaders_are_killed_or_partitioned(

@@ -161,6 +161,7 @@ LEARNERS = (
 )  # fmt: skip
 
 
+@pytest.mark.long(when=lambda wire: wire.name != "newest")
 @pytest.mark.parametrize("case", [*REFUSED, *TAKEN, *MOVED, *LEARNERS], ids=lambda case: case.name)
 def test_membership_calls_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -48,5 +48,6 @@ FULL = case(
 )
 
 
+@pytest.mark.long(when=lambda wire: wire.name == "grpc")
 def test_exceeding_the_quota_matches_etcd(check: Callable[[Case], None]) -> None:
     check(FULL)

@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow(unless={"seed": 1})
+@pytest.mark.long(when=lambda wire, seed: wire.name != "newest" or seed > 0)
 def test_responses_to_a_random_request_sequence_match_etcd(keeper: PairKeeper, wire: Wire, seed: int) -> None:
     difference = differs(Generator(seed, wire).sequence(300), subject_kind(), wire)
     assert difference is None, f"the responses differed from etcd (seed {seed}, 300 operations)\n{difference}"

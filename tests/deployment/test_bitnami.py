@@ -112,6 +112,7 @@ class Chart:
         self.configure(pod, self.pods)
 
 
+@pytest.mark.long  # CI runs Kubespray's steps
 def test_install_restart_scale_and_recover(tmp_path: Path) -> None:
     chart = Chart(tmp_path)
     first, second, third = pods = chart.pods

@@ -64,6 +64,7 @@ def restore(folder: Path, member: Server, delta: Sequence[tuple[int, bytes, byte
     embedded.data_dir.rename(member.data_dir)
 
 
+@pytest.mark.long  # CI runs Kubespray's steps
 def test_back_up_restore_scale_defragment_and_restart(tmp_path: Path) -> None:
     shell = Programs(tmp_path)
     first, second, third = members = cluster_of("trioetcd", tmp_path, count=3)

@@ -110,6 +110,7 @@ def join(shell: Programs, node: Node, present: Sequence[Node], program: Sequence
     node.wait_probes()
 
 
+@pytest.mark.long  # CI runs Kubespray's steps
 def test_init_join_upgrade_reset_and_restore(tmp_path: Path) -> None:
     conda_program("kubeadm")  # the installation needs the machine's network
     pki = tmp_path / "node0" / PKI

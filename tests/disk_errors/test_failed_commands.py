@@ -53,6 +53,7 @@ def snapshot(root: Path) -> Path:
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda wal, number: wal != "wal" or number != errno.EIO)
 @each_error
 @pytest.mark.parametrize("wal", ["data/member/wal", "wal"])
 def test_a_restore(root: Path, snapshot: Path, wal: str, number: int) -> None:
@@ -79,6 +80,7 @@ def test_a_restore_never_touches_existing_data(root: Path, snapshot: Path, numbe
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda number: number == errno.EIO)
 @each_error
 def test_an_export_of_a_stopped_member(root: Path, number: int) -> None:
     serve(root, write_keys)
@@ -104,6 +106,7 @@ def test_an_export_never_replaces_a_file(root: Path, snapshot: Path, number: int
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda number: number == errno.EIO)
 @each_error
 async def test_a_continuous_backup(autojump_clock: MockClock, root: Path, number: int) -> None:
     """It resumes the first generation, and saves a second one, which is due."""
@@ -143,6 +146,7 @@ async def test_a_continuous_backup(autojump_clock: MockClock, root: Path, number
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda number: number == errno.EIO)
 @each_error
 async def test_a_restore_from_a_continuous_backup(autojump_clock: MockClock, root: Path, number: int) -> None:
     async with open_pair(root) as pair:

@@ -137,6 +137,7 @@ STARTS = (
 
 
 @pytest.mark.slow(unless={"prepare": unfinished_restore, "number": errno.EIO})
+@pytest.mark.long(when=lambda prepare, number: prepare not in {stop_mark, unfinished_restore} or number != errno.EIO)
 @each_error
 @pytest.mark.parametrize("prepare", STARTS)
 def test_a_start(root: Path, prepare, number: int) -> None:
@@ -155,6 +156,7 @@ def test_a_start(root: Path, prepare, number: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda prepare, number: prepare is not conversion_with_separate_wal or number != errno.EIO)
 @each_error
 @pytest.mark.parametrize("prepare", [conversion, conversion_with_separate_wal, interrupted_conversion])
 def test_a_conversion(root: Path, prepare, number: int) -> None:
@@ -180,6 +182,7 @@ def test_a_conversion(root: Path, prepare, number: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda number: number != errno.EIO)
 @each_error
 def test_a_pending_restore(root: Path, number: int) -> None:
     serve(root, write_keys)

@@ -63,6 +63,7 @@ async def assert_right_after_restart(cluster: MemoryCluster, member: MemoryMembe
 
 
 @pytest.mark.slow
+@pytest.mark.long
 @each_error
 @pytest.mark.parametrize("is_linked", [False, True], ids=["renamed", "refilled"])
 def test_a_swap(root: Path, is_linked: bool, number: int) -> None:

@@ -45,6 +45,7 @@ async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
 
 
 @pytest.mark.slow  # Go compiles pprof on first use
+@pytest.mark.long  # builds a Go tool
 async def test_go_tool_pprof_reads_the_profile(tmp_path: Path) -> None:
     go = require("go")
     stacks = await sample_a_busy_task()

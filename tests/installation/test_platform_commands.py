@@ -50,6 +50,7 @@ def workshop(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield PlatformWorkshop(simulated, real, new("shared"), REFUSED[request.param])
 
 
+@pytest.mark.long(when=lambda workshop, name: (workshop, name) != ("win32", "keys"))
 @pytest.mark.parametrize("name", ROWS)
 def test_row(workshop: PlatformWorkshop, name: str) -> None:
     with workshop.cluster(Setup(tls="mutual")) as cluster, workshop.real.launcher.scope():

@@ -136,6 +136,7 @@ def restore_a_snapshot(reader: Session) -> None:
     assert sorted(re.findall(r", started, (.+?), .*, false\n", members)) == [ADDRESSES[n] for n in (0, 1, 3)]
 
 
+@pytest.mark.long  # CI runs its cluster on one host
 def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, prometheus: Path) -> None:
     shutil.copytree(prometheus, tmp_path / "prometheus", symlinks=True, ignore=shutil.ignore_patterns("*.deb", "share"))
     steps, browser = blocks(), chromium()

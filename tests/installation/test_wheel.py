@@ -106,6 +106,7 @@ def test_client_and_server_work_with_the_minimum_declared_dependency_versions(wh
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
+@pytest.mark.long  # depends on what other projects have published
 @pytest.mark.parametrize("installer", ["pip", "uv"])
 def test_the_suggested_commands_install_the_backup_extra(wheel: Path, tmp_path: Path, installer: str) -> None:
     python = install(tmp_path / "a project", wheel, *PINNED, *(["pip"] if installer == "pip" else []))
@@ -123,17 +124,20 @@ def test_the_suggested_commands_install_the_backup_extra(wheel: Path, tmp_path: 
         assert bytes(explicit_client(port, seconds_max=60).get("saved").bytes()).startswith(b"age-encryption.org")
 
 
+@pytest.mark.long  # depends on what other projects have published
 def test_the_server_works_with_the_newest_dependencies(wheel: Path, tmp_path: Path) -> None:
     python = install(tmp_path, wheel, python=installs.python(NEWEST_WITH_LEVELDB))
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
+@pytest.mark.long  # depends on what other projects have published
 def test_the_model_based_storage_test_passes_with_the_plyvel_next_package(wheel: Path, tmp_path: Path) -> None:
     require("cc")
     python = install(tmp_path, wheel, *PINNED, python=installs.python(NEWEST_WITH_LEVELDB))
     assert "passed on LevelDB 1.23" in run(python, "-m", "tests.storage.model", "--seed=100", "--count=8", cwd=ROOT)
 
 
+@pytest.mark.long  # depends on what other projects have published
 def test_the_client_installs_and_runs_on_the_newest_python_without_a_compiler(
     wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -274,12 +274,14 @@ def test_every_asyncio_program_has_a_check():
         assert {program for program in programs if "trioetcd.client.aio" in program} == checked
 
 
+@pytest.mark.long(when=lambda seed: seed != 1)
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.parametrize(("page", "heading"), PROMISES)
 def test_a_program_keeps_its_promise(page, heading, seed):
     check(page, heading, seed, program_under(heading, page))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("heading", "precaution", "mistake"),
     [

@@ -76,6 +76,7 @@ async def replace_leader(cluster, traffic):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda size: size == 5)
 @pytest.mark.parametrize("rtt_ms", [50, 150])
 @pytest.mark.parametrize("size", [3, 5])
 def test_restarts_and_leader_replacement_succeed_under_load_across_regions(size, rtt_ms):

@@ -66,6 +66,7 @@ async def read_and_write(client, key):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda route: route != "follower")
 @pytest.mark.parametrize("route", ROUTES)
 async def test_one_stream_keeps_ten_thousand_leases_alive(autojump_clock: MockClock, route):
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:

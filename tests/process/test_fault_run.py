@@ -28,6 +28,7 @@ def test_the_client_history_is_linearizable_across_a_simulated_power_loss(tmp_pa
 
 
 @pytest.mark.slow
+@pytest.mark.long  # the release check `faults` runs more of this
 def test_the_client_history_is_linearizable_while_members_change_their_release(tmp_path, capfd, monkeypatch):
     monkeypatch.setattr(fault_run, "KINDS", ("kill",))
     fault_run.run(tmp_path, seconds=1, seed=1, upgrade_from=fault_run.MIXED_RELEASE)

@@ -75,6 +75,7 @@ def test_etcd_gives_the_full_ttl_to_a_lease_that_had_a_checkpoint(tmp_path: Path
         assert remaining(etcd) >= TTL - 1 - (time.monotonic() - renewed_at)
 
 
+@pytest.mark.long(when=lambda way: way == "import")
 @pytest.mark.parametrize("way", ["import", "in place"])
 def test_a_checkpoint_that_etcd_never_cleared_is_dropped(tmp_path: Path, way: str) -> None:
     """etcd writes its first checkpoint after five minutes, so it gets this one from a snapshot."""

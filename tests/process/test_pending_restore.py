@@ -298,6 +298,7 @@ def test_a_cluster_that_grew_by_join_is_restored_twice_with_one_command(tmp_path
             assert value == "saved"
 
 
+@pytest.mark.long(when=lambda has_wal_dir: has_wal_dir)
 @pytest.mark.parametrize("has_wal_dir", [False, True])
 def test_a_kill_at_any_step_leaves_the_former_or_the_restored_data(
     member: Server, snapshot: Path, tmp_path: Path, has_wal_dir: bool

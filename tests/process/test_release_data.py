@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.releases import RELEASES, earlier_command, extract_earlier_version
+from tests.harness.releases import PREVIOUS, RELEASES, earlier_command, extract_earlier_version
 from tests.harness.servers import cluster_of, lone_member, running, trioetcd_command
 from tests.process.client import ALL_KEYS, b64, call, put
 from tests.process.operating import run, state_hash
@@ -39,6 +39,7 @@ def contents(server):
     )
 
 
+@pytest.mark.long(when=lambda release, count: (release, count) not in {("0.1.0", 1), (PREVIOUS, 3)})
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("release", RELEASES)
 def test_killed_members_and_their_snapshot_keep_all_data_in_an_upgrade(tmp_path, release, count):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.calls import wait_for
-from tests.harness.releases import earlier_command, extract_earlier_version, releases_since
+from tests.harness.releases import PREVIOUS, earlier_command, extract_earlier_version, releases_since
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from trioetcd.client import blocking
 
@@ -81,6 +81,7 @@ def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(
     assert_serves(member)
 
 
+@pytest.mark.long
 def test_an_earlier_release_that_has_served_with_the_old_log_can_be_upgraded(tmp_path: Path) -> None:
     member, earlier = member_in(tmp_path), earlier_command(extract_earlier_version(tmp_path / "earlier", "1.2.0"))
     run(earlier, "utl", "snapshot", "restore", save_and_delete(earlier, member), *flags_of(member)[:-1])
@@ -111,6 +112,7 @@ def resync(program: list[str], member: Server) -> None:
                 replicator.kill()
 
 
+@pytest.mark.long(when=lambda kind, release: (kind, release) != ("restored", PREVIOUS))
 @pytest.mark.parametrize(
     ("kind", "release"), [(kind, one) for kind, first in FIRST_RELEASES.items() for one in releases_since(first)]
 )

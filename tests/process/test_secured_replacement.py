@@ -58,6 +58,7 @@ def voters(page: Page, client: str = AS_ROOT) -> list[str]:
     )
 
 
+@pytest.mark.long(when=lambda form: form == "variables")
 @pytest.mark.parametrize("form", ["command", "variables"])
 def test_what_member_replace_prints_starts_the_new_member_without_a_user(page: Page, form: str) -> None:
     page.run(page.here(f"{AS_ROOT} auth enable"))

@@ -216,6 +216,7 @@ def damage(path: Path, share: float) -> None:
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.6])
 @pytest.mark.slow
+@pytest.mark.long(when=lambda share: share != 0.3)
 def test_startup_fails_with_a_corrupt_wal(filled: Server, share: float) -> None:
     segment = last_segment(filled)
     damage(segment, share)

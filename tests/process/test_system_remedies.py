@@ -52,6 +52,7 @@ def locked_kilobytes(status):
     return int(re.search(r"VmLck:\s+(\d+)", status)[1])
 
 
+@pytest.mark.long  # boots an emulated machine
 def test_raising_the_limit_on_locked_memory_in_a_shell(guest):
     message = guest.run(f"{SERVE} --memory-mlock", fails=True)
     (command,) = set(re.findall(r"`(ulimit .*?)` as root", message))  # it is logged, and printed
@@ -59,11 +60,13 @@ def test_raising_the_limit_on_locked_memory_in_a_shell(guest):
     assert locked_kilobytes(guest.run(serving(f"{command}; {SERVE} --memory-mlock", "cat /proc/$!/status"))) > 20_000
 
 
+@pytest.mark.long  # boots an emulated machine
 def test_raising_the_limit_on_open_files_in_a_shell(guest):
     (command,) = re.findall(r"`(ulimit .*?)` as root", guest.run(f"ulimit -n 100; {SERVE}", fails=True))
     guest.run(serving(f"ulimit -n 100; {command}; {SERVE}", GET))
 
 
+@pytest.mark.long  # boots an emulated machine
 def test_raising_both_limits_in_the_unit(guest):
     configure(guest, "LimitNOFILE=100", "Environment=ETCD_MEMORY_MLOCK=true")
     guest.run("systemctl start trioetcd", fails=True)
@@ -88,6 +91,7 @@ for _ in range(1000):
 """
 
 
+@pytest.mark.long  # boots an emulated machine
 def test_raising_the_kernels_limit_on_open_files(guest):
     configure(guest, "Environment=ETCD_SNAPSHOT_COUNT=20")
     limit = guest.run("cat /proc/sys/fs/file-max").strip()
@@ -105,6 +109,7 @@ def test_raising_the_kernels_limit_on_open_files(guest):
         guest.run(f"echo {limit} > /proc/sys/fs/file-max")
 
 
+@pytest.mark.long  # boots an emulated machine
 def test_setting_a_clock_that_is_earlier_than_a_certificate(guest):
     guest.run("cd /run; trioetcd cert ca; trioetcd cert member localhost; chown -R trioetcd certs")
     url = "https://127.0.0.1:2379"
@@ -119,6 +124,7 @@ def test_setting_a_clock_that_is_earlier_than_a_certificate(guest):
     assert guest.run(f"date --set '+7 days'; {put}").endswith("OK\n")
 
 
+@pytest.mark.long  # boots an emulated machine
 def test_setting_the_clock_of_a_running_backup(guest):
     verify = "trioetcd backup verify /tmp/backup --max-age 1h"
     # A running backup would take most of the emulated CPU from `verify`.

@@ -50,6 +50,7 @@ KINDS = (
 
 
 @pytest.mark.slow
+@pytest.mark.long  # the release check `raft` runs more of this
 @pytest.mark.timeout(600)
 def test_all_invariants_hold_in_every_run() -> None:
     summary = run_seeds(0, SEEDS, jobs=os.cpu_count() or 1)
@@ -73,6 +74,7 @@ def search(copy: Path, *, first_seed: int = 0) -> tuple[int, str] | None:
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 @pytest.mark.slow
+@pytest.mark.long(when=lambda bug: not bug.name.startswith("core-forget"))
 def test_the_simulation_detects_each_planted_bug(bug: Bug, copy: Path) -> None:
     with planted(bug, copy):
         found = search(copy)

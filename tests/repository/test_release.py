@@ -44,6 +44,7 @@ def test_every_long_run_is_part_of_a_release(checks):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda runner: runner != "simulation")
 @pytest.mark.parametrize("runner", sorted({runner for runner, _ in OPTIONS}))
 def test_each_run_has_the_options_that_a_release_passes(runner):
     command = [sys.executable, "-m", "tests", runner, "--help"]

@@ -81,6 +81,7 @@ def shared(request: pytest.FixtureRequest, workshop: Workshop) -> Iterator[tuple
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda shared: shared not in {"certificate-user", "not-root"})
 @pytest.mark.parametrize("name", [name for name, row in ROWS.items() if not row.needs_no_cluster])
 def test_row(shared: tuple[str, Cluster], name: str) -> None:
     setup, cluster = shared

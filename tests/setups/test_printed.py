@@ -34,6 +34,7 @@ def remove_added_members(cluster: Cluster) -> None:
 
 @pytest.mark.process
 @pytest.mark.slow
+@pytest.mark.long(when=lambda shared: shared not in {"certificate-user", "not-root"})
 @pytest.mark.parametrize(
     ("shared", "name"),
     [(setup, name) for setup in SETUPS for name, row in ROWS.items() if row.applies(SETUPS[setup])],

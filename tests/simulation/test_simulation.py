@@ -36,6 +36,7 @@ def test_a_simulated_cluster_violates_no_invariant(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", [1, 3])
 def test_a_storm_violates_no_invariant(seed):
     world = draw_world(seed)
@@ -69,6 +70,7 @@ def test_a_run_that_focuses_on_latency_has_one_fault_and_bounds_its_requests():
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda task: task != "RaftDriver.run")
 @pytest.mark.parametrize("task", DISK_TASKS)
 def test_disk_errors_reach_each_task_that_uses_the_disk(monkeypatch, task):
     """The task must use the disk while the fault lasts, which depends on the seed."""
@@ -101,6 +103,7 @@ class Steps(trio.abc.Instrument):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda seed: seed > 14)
 @pytest.mark.parametrize("seed", [14, 15])
 def test_the_same_seed_produces_an_identical_run(seed):
     world, first, second = replace(draw_world(seed), size=3, has_auth=True, has_proxy=not seed % 2), Steps(), Steps()

@@ -38,6 +38,7 @@ async def delete(pair: Pair, *, compacts: bool) -> int:
     return revision
 
 
+@pytest.mark.long(when=lambda compacts: compacts)
 @pytest.mark.parametrize("compacts", [False, True])
 async def test_a_standby_resyncs_once_and_can_be_promoted(autojump_clock, pair: Pair, compacts: bool) -> None:
     async with pair.following():
@@ -49,6 +50,7 @@ async def test_a_standby_resyncs_once_and_can_be_promoted(autojump_clock, pair: 
     assert (await pair.promote()).verified_revision == revision
 
 
+@pytest.mark.long(when=lambda compacts: compacts)
 @pytest.mark.parametrize("compacts", [False, True])
 async def test_a_backup_continues_in_one_new_generation(
     autojump_clock, pair: Pair, monkeypatch, compacts: bool

@@ -202,6 +202,7 @@ def test_a_table_with_a_zeroed_end_is_never_skipped(one: Pass, store: Store, tmp
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda one, is_zeroed: one is not merge or not is_zeroed)
 @pytest.mark.parametrize("is_zeroed", [True, False])
 @pytest.mark.parametrize("one", PASSES)
 def test_damage_to_any_sector_gives_all_data_or_an_error(

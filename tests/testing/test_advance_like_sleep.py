@@ -28,6 +28,7 @@ def slept(case: Case) -> Record:
     return record(case, advances=False)
 
 
+@pytest.mark.long(when=lambda case: case.story != "quota" and case.seed not in {0, 5})
 @pytest.mark.parametrize(
     "case",
     [

@@ -29,6 +29,7 @@ WRITES = {
 
 
 @pytest.mark.slow(unless={"seed": 0})
+@pytest.mark.long(when=lambda seed: seed > 3)
 @pytest.mark.parametrize("seed", range(200))
 def test_a_write_is_applied_once_while_leases_expire(seed):
     async def main():

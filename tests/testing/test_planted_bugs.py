@@ -35,12 +35,14 @@ def test_some_seed_finds_the_bug(program):
     assert any(finds_bug(program, seed) for seed in range(20))
 
 
+@pytest.mark.long
 def test_a_quarter_of_the_seeds_find_the_bug(program):
     seeds = [seed for seed in range(20) if finds_bug(program, seed)]
     print(f"{program.__name__}: {len(seeds)} of 20 seeds: {seeds}")  # noqa: T201 # `pytest -rP` shows the margin
     assert len(seeds) >= 5
 
 
+@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(100))
 def test_the_corrected_program_passes_and_makes_progress(program, seed):
     assert run(program, seed, is_fixed=True) > 0

@@ -24,12 +24,14 @@ def finds_bug(bug, seed):
     return False
 
 
+@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_first_bug_needs_a_graceful_shutdown(seed):
     others = ("kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "freeze", "crash")
     assert run("early_position", seed, *others, "compact") > 0
 
 
+@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_second_bug_needs_distinct_names(seed):
     assert run("key_per_host", seed, env={"HOSTNAME": "laptop"}) > 0
@@ -40,6 +42,7 @@ def test_some_seed_finds_the_bug(bug):
     assert any(finds_bug(bug, seed) for seed in range(20))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_quarter_of_the_seeds_find_the_bug(bug):
     seeds = [seed for seed in range(20) if finds_bug(bug, seed)]
@@ -47,6 +50,7 @@ def test_a_quarter_of_the_seeds_find_the_bug(bug):
     assert len(seeds) >= 5
 
 
+@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(100))
 def test_the_corrected_service_passes_and_makes_progress(seed):
     assert run(None, seed) > 0

@@ -70,6 +70,7 @@ PLUGINS = {
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda order: order == 1)
 @pytest.mark.parametrize("order", [1, -1], ids=["first", "last"])
 @pytest.mark.parametrize("mode", ["strict", "auto"])
 @pytest.mark.parametrize("plugin", PLUGINS)
@@ -293,6 +294,7 @@ async def test_trace(virtual_etcd_aio, etcd_seed):
 
 
 @pytest.mark.slow(unless={"seeds": 1})  # so that `python -m tests python VERSION` runs it on each version
+@pytest.mark.long(when=lambda seeds: seeds > 1)
 @pytest.mark.parametrize("seeds", [1, 3])
 def test_a_seed_gives_the_same_trace_with_any_hash_seed_and_after_any_other_tests(seeds, tmp_path):
     (tmp_path / "test_app.py").write_text(TRACED)

@@ -63,6 +63,7 @@ def check(role: str, verdicts: list[tuple[Case, str]], *, is_etcd: bool = False)
 
 @pytest.mark.parametrize(("role", "version"), [("client", "TLSv1_2"), ("client", "TLSv1_3"), ("peer", "TLSv1_3")])
 @pytest.mark.slow
+@pytest.mark.long(when=lambda version: version == "TLSv1_2")
 async def test_listeners_accept_and_reject_the_expected_certificates(
     authority: Authority, tmp_path: Path, role: str, version: str
 ) -> None:
@@ -74,6 +75,7 @@ async def test_listeners_accept_and_reject_the_expected_certificates(
     ("dial", "version"), [(dialer_verdict, "TLSv1_2"), (dialer_verdict, "TLSv1_3"), (library_verdict, "TLSv1_3")]
 )
 @pytest.mark.slow
+@pytest.mark.long(when=lambda dial, version: dial is library_verdict or version == "TLSv1_2")
 async def test_clients_accept_and_reject_the_expected_certificates(
     tmp_path: Path, dial: Callable[..., Awaitable[str]], version: str
 ) -> None:

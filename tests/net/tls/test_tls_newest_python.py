@@ -11,6 +11,7 @@ from tests.harness import installs
 from tests.installation.environments import NEWEST_PYTHON, PINNED, ROOT, install, run
 
 
+@pytest.mark.long  # depends on what other projects have published
 @pytest.mark.process
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="the matrix runs on this Python directly")

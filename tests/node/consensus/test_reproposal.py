@@ -64,6 +64,7 @@ async def transfer(cluster, leader):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(
     ("fault", "seconds_max"), [(kill, 1.0), (freeze, 3.0), (isolate, 3.0), (stop, 0.25), (transfer, 0.25)]

@@ -193,6 +193,7 @@ def run_seed(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda seed: seed == 0)
 @pytest.mark.parametrize("seed", range(2))
 def test_routine_events_mark_no_member(seed):
     assert run_seed(seed).total() == STEPS

@@ -154,6 +154,7 @@ def run_case(case, release=None, *, is_mixed=False):
 
 
 @pytest.mark.slow(unless={"case": STAGING})
+@pytest.mark.long(when=lambda case: case.kind not in {"twin", "twin of one"} or case.moment == "boot")
 @pytest.mark.parametrize(
     "case", dict.fromkeys([STAGING, IDLE_PRODUCTION, OWN_NAME, UNAPPLIED_ORIGIN, *CASES[::11]]), ids=str
 )
@@ -162,12 +163,14 @@ def test_a_stale_name_harms_neither_cluster(case):
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda case: case.moment == "boot")
 @pytest.mark.parametrize("case", [STAGING, OWN_NAME], ids=str)
 def test_a_stale_name_harms_neither_cluster_during_an_upgrade(case):
     assert run_case(case, is_mixed=True) == []
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda case: case.moment == "boot")
 @pytest.mark.parametrize("case", [STAGING, IDLE_PRODUCTION, OWN_NAME], ids=str)
 def test_the_check_finds_the_faults_of_the_previous_release(case):
     assert "has stopped" in run_case(case, "0.6.0")[0]

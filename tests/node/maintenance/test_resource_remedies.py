@@ -153,6 +153,7 @@ async def test_freeing_space_for_a_defragmentation(autojump_clock, tmp_path):
             await assert_is_voter(cluster, member)
 
 
+@pytest.mark.long(when=lambda megabytes: megabytes > 16)
 @pytest.mark.parametrize(
     ("megabytes", "live_share", "left_megabytes", "fits"),
     [(16, 0.7, 12, False), (16, 0.1, 12, True), pytest.param(400, 0.7, 120, True, marks=pytest.mark.slow)],

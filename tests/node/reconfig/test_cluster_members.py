@@ -500,6 +500,7 @@ async def test_a_wiped_member_rejoins_with_unchanged_flags_after_being_removed_a
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda number: number != 0)
 @pytest.mark.parametrize("missed", ["the addition", "the removal and the addition"])
 @pytest.mark.parametrize("number", range(4))
 async def test_a_replaced_member_rejoins_although_one_peer_lags(

@@ -243,6 +243,7 @@ async def test_a_rolled_back_member_stops_even_after_an_election(autojump_clock,
 
 
 @pytest.mark.slow
+@pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("mistake", ["wipe", "roll back"])
 @pytest.mark.parametrize("delay_seconds", [0, 20], ids=["together", "the intact member is late"])
 @pytest.mark.parametrize("seed", range(3))
