@@ -1,1 +1,1 @@
-"""Floods by a heavy client, and the calls of a light one. `bench stress` times them, and `tests/fairness` counts."""
+"""Floods by a heavy client, and the calls of a light one. `bench stress` times them, and `tests/bench` counts."""

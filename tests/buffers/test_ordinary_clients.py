@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.frontend.grpc.rig import GrpcClient
-from tests.node.maintenance.shortages import charge
+from tests.node.space.shortages import charge
 from trioetcd.api import large_responses
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError

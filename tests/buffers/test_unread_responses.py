@@ -6,9 +6,9 @@ import h2.settings
 import pytest
 import trio
 
-from tests.fairness.limited import limited
 from tests.frontend.grpc.rig import GrpcClient
 from tests.node.auth.auth_calls import ask
+from tests.node.limits.limited import limited
 from trioetcd.api import messages as m
 
 RANGE = "/etcdserverpb.KV/Range"

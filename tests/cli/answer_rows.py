@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import trio
 
-from tests.standby.rig import machine_of, replicated_state, save_snapshot, start_standby
+from tests.tools.standby.rig import machine_of, replicated_state, save_snapshot, start_standby
 from trioetcd.api import messages as m
 from trioetcd.cli.check import datascale, perf
 from trioetcd.cli.ctl.member_metrics import Reading

@@ -24,7 +24,7 @@ from tests.cli.answer_rows import ROWS
 from tests.cli.virtual_commands import open_world
 from tests.client.disturbances import DISTURBANCES
 from tests.harness.samples import add_sample_options, sampled
-from tests.standby.rig import machine_of
+from tests.tools.standby.rig import machine_of
 from trioetcd.client.transport.failures import persist
 from trioetcd.testing.simulation import simulate
 from trioetcd.util.error_groups import first_error

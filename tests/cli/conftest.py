@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.tools.conftest import pair  # noqa: F401
 from trioetcd.api import messages as m
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.engine.transfer import write_engine

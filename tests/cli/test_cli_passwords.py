@@ -12,7 +12,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from tests.cli.srv_records import config_of
+from tests.cli.discovery.srv_records import config_of
 from tests.harness.servers import lone_member, running
 from trioetcd.api import messages as m
 from trioetcd.cli import main

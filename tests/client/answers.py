@@ -21,7 +21,7 @@ import trio
 
 from tests.client.background_work import BACKGROUND, World
 from tests.client.disturbances import DISTURBANCES, Relay, cutting_off
-from tests.client.operations import OPERATIONS
+from tests.client.operation_cases import OPERATIONS
 from tests.harness.samples import add_sample_options, sampled
 from trioetcd.client import EtcdError, connect
 from trioetcd.testing.simulation import simulate

@@ -11,7 +11,7 @@ from tests.client.answers import ROWS, WIRES, disturb_everywhere
 from tests.client.background_work import BACKGROUND
 from tests.client.disturbances import DISTURBANCES
 from tests.client.fake_cluster import Call, cluster_of
-from tests.client.operations import OPERATIONS, waiting_operations
+from tests.client.operation_cases import OPERATIONS, waiting_operations
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError, LeaseLost, Unavailable

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 import pytest
 import trio
 
-from tests.client.operations import OPERATIONS, waiting_operations
+from tests.client.operation_cases import OPERATIONS, waiting_operations
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 

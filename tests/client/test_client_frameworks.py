@@ -19,7 +19,7 @@ import pytest
 from fastapi import Depends, FastAPI
 from fastapi.testclient import TestClient
 
-from tests.client.routing_proxy import proxy_for
+from tests.client.transport.routing_proxy import proxy_for
 from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports
 from trioetcd.api import messages as m

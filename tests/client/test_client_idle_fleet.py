@@ -9,9 +9,9 @@ from random import Random
 import pytest
 import trio
 
-from tests.fairness.limited import limited
 from tests.node.auth.auth_calls import ask, log_in, set_up
-from tests.proxy.rig import PROXY_URL, proxied
+from tests.node.limits.limited import limited
+from tests.tools.proxy.rig import PROXY_URL, proxied
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import AuthFailed, connect

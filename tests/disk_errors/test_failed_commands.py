@@ -13,10 +13,10 @@ import trio
 from click.testing import CliRunner, Result
 from trio.testing import MockClock
 
-from tests.backup.backups import Backups, hash_of
 from tests.disk_errors.faults import Failures, Fault, check_each_fault, denied, each_error, each_fault
 from tests.disk_errors.members import KEYS, State, serve, write_keys
-from tests.standby.rig import machine_of, open_pair, save_snapshot
+from tests.tools.backup.backups import Backups, hash_of
+from tests.tools.standby.rig import machine_of, open_pair, save_snapshot
 from trioetcd.cli import main
 from trioetcd.cli.member.local_cluster import configure
 from trioetcd.scheduling.slicing import run_to_completion

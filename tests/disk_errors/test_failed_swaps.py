@@ -14,7 +14,7 @@ from trio.testing import MockClock
 
 from tests.disk_errors.faults import Fault, check_each_fault, each_error
 from tests.disk_errors.members import KEYS, SETTINGS, is_explained, message_of, simulate, use_real_files, write_keys
-from tests.standby.rig import open_pair, write_and_compact
+from tests.tools.standby.rig import open_pair, write_and_compact
 from trioetcd.client.blocks import background
 from trioetcd.log import null_logger
 from trioetcd.storage.disk.filesystem import DiskFailure, OsFileSystem

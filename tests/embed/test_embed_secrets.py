@@ -19,7 +19,7 @@ from packaging.requirements import Requirement
 from tests.client.flavors import FLAVORS
 from tests.embed.flavors import EMBED
 from tests.harness.servers import free_ports
-from tests.proxy.rig import create, proxied
+from tests.tools.proxy.rig import create, proxied
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.testing.virtual import VirtualEtcd

@@ -12,7 +12,7 @@ import h11
 import trio
 
 from tests.frontend.grpc.rig import GrpcClient
-from tests.frontend.websocket_frames import frame
+from tests.frontend.http.websocket_frames import frame
 from trioetcd.api import messages as m
 
 ReadValues = Callable[[int], Awaitable[list[bytes]]]

@@ -9,8 +9,8 @@ import trio
 from wsproto.connection import Connection, ConnectionType
 from wsproto.events import CloseConnection, TextMessage
 
-from tests.proxy.rig import PROXY_URL, proxied, raw_client
 from tests.simulation.system import simulated_system
+from tests.tools.proxy.rig import PROXY_URL, proxied, raw_client
 from trioetcd.api import messages as m
 from trioetcd.node.calls import ANYONE
 from trioetcd.testing.cluster import MemoryCluster

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.frontend.stalled_watchers import V3_WATCHERS, WATCHERS
-from tests.proxy.rig import PROXY_URL, proxied
+from tests.tools.proxy.rig import PROXY_URL, proxied
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import trio
 
-from tests.frontend import websocket_frames as websocket
+from tests.frontend.http import websocket_frames as websocket
 from tests.net.http2 import rig as http2
 from tests.storage.etcd_files import bolt_files, log_writer
 from trioetcd.api import json_codec, proto_codec

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.frontend.ui.browser import Identity, browsing, chromium
 from tests.harness.installs import prometheus_package
 from tests.harness.namespaces import require_namespaces
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import Unavailable, require
 from tests.installation.hosts import ADDRESSES, PYTHON, SHARED, Session, four_hosts
-from tests.ui.browser import Identity, browsing, chromium
 from trioetcd import __version__
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(1200)]

@@ -12,10 +12,10 @@ import pytest
 import trio
 
 from tests.client.flavors import for_each_client
-from tests.fairness.limited import PROTOCOLS, limited
 from tests.harness.cycles import assert_no_cycles, collector_off, is_connection
 from tests.node.auth.auth_calls import set_up
-from tests.proxy.rig import PROXY_URL, proxied
+from tests.node.limits.limited import PROTOCOLS, limited
+from tests.tools.proxy.rig import PROXY_URL, proxied
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, LeaseLost
 from trioetcd.testing.cluster import MemoryCluster

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.node.maintenance.real_disks import Lines
+from tests.node.space.real_disks import Lines
 from trioetcd.node.supervisor import Role, Supervisor
 from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import EngineClosed, EngineDamage

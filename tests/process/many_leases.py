@@ -1,7 +1,7 @@
 """Keep many leases alive with etcd's Go client, while the members are far apart and other clients load them.
 
-The client connects to the leader, a follower and the gRPC proxy in turn. `tests/node/test_many_leases.py` checks the
-same on virtual time, where the load costs no CPU.
+The client connects to the leader, a follower and the gRPC proxy in turn. `tests/node/leases/test_many_leases.py`
+checks the same on virtual time, where the load costs no CPU.
 """
 # ruff: noqa: T201
 

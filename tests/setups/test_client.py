@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.client.operations import CALLS, OPERATIONS, TTL
+from tests.client.operation_cases import CALLS, OPERATIONS, TTL
 from tests.setups.clusters import PREFIX, SETUPS, Cluster, Workshop
 from tests.setups.launcher import PATIENCE_SECONDS
 from trioetcd.api import messages as m

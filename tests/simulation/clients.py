@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import trio
 
-from tests.proxy.rig import PROXY_URL
 from tests.simulation.direct import direct_channel
 from tests.simulation.health import Health, compaction_seconds
 from tests.simulation.model import ACCESS_CHANGES, GUEST, WRITES, Model, Outcome, parts_of, puts_of, summarize
 from tests.simulation.world import TIGHT_QUOTA_BYTES, World
+from tests.tools.proxy.rig import PROXY_URL
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code, ErrorKind
 from trioetcd.client import DeadlineExceeded, EtcdError, Unavailable

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 
 import trio
 
-from tests.proxy.rig import PROXY_URL
 from tests.simulation.model import Model
 from tests.simulation.monitor import Monitor
 from tests.simulation.system import SLOW_LINK_SECONDS
 from tests.simulation.world import COMPACTION_SLICE, HARMLESS, OUTAGES, REPLAY_BYTES, World
+from tests.tools.proxy.rig import PROXY_URL
 from trioetcd.node.compaction.compactor import PAUSE_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -27,10 +27,10 @@ from typing import NamedTuple
 import pytest
 import trio
 
-from tests.backup.backups import Backups, hash_of
 from tests.harness.mistakes import configure, copy_disk, kill_all, listing, restore_over, save_snapshot, set_disk
 from tests.harness.seeds import run_seeds
-from tests.standby.rig import Pair, machine_of, open_pair, start_again
+from tests.tools.backup.backups import Backups, hash_of
+from tests.tools.standby.rig import Pair, machine_of, open_pair, start_again
 from trioetcd.api import messages as m
 from trioetcd.client import Client, Compacted, delete_op, put_op
 from trioetcd.client.blocks import background

@@ -7,10 +7,10 @@ from random import Random
 
 import trio
 
-from tests.proxy.rig import PROXY_URL, raw_client
 from tests.simulation.clients import PASSWORD
 from tests.simulation.operations import Rig
 from tests.simulation.requests import TTL_SECONDS_MAX
+from tests.tools.proxy.rig import PROXY_URL, raw_client
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.client.blocks import background

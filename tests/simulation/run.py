@@ -15,7 +15,6 @@ from unittest.mock import patch
 
 import trio
 
-from tests.proxy.rig import proxied
 from tests.simulation.alarms import Alarms
 from tests.simulation.background import BackgroundChecks
 from tests.simulation.clients import PASSWORD, Clients
@@ -34,6 +33,7 @@ from tests.simulation.system import Garbler, Latency, Processor, repeated_batch_
 from tests.simulation.watchers import Watcher
 from tests.simulation.workload import Workload
 from tests.simulation.world import TRIGGERS, Fault, World
+from tests.tools.proxy.rig import proxied
 from trioetcd.api import messages as m
 from trioetcd.client.transport.methods import Method
 from trioetcd.config.auto_compaction import PeriodicCompaction

@@ -1,7 +1,7 @@
 """Damage to old WAL segments, as the leader's archive sees it.
 
 Only the archive's reads are affected. Damage in the files themselves would also refuse the member's next start, which
-`tests/storage/wal_model.py` covers.
+`tests/storage/wal/wal_model.py` covers.
 """
 
 from __future__ import annotations

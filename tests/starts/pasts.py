@@ -11,8 +11,8 @@ import trio
 from tests.harness.earlier_members import module_of
 from tests.harness.mistakes import read_snapshot, restore_pairs, save_snapshot
 from tests.node.identity import names
-from tests.standby.rig import Pair, simulated_runtime, start_standby
 from tests.starts.cases import Past
+from tests.tools.standby.rig import Pair, simulated_runtime, start_standby
 from trioetcd.api import messages as m
 from trioetcd.config import InitialMember, parse_url
 from trioetcd.testing.cluster import MemoryCluster

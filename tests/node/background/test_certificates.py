@@ -17,7 +17,7 @@ from tests.harness.certificates import issue_for_days
 from tests.net.tls.handshakes import CA, serving, shake
 from tests.net.tls.matrix import IS_CA, LOCALHOST, Case, issue
 from tests.net.tls.presenting import presenting
-from tests.node.maintenance.real_disks import Lines
+from tests.node.space.real_disks import Lines
 from trioetcd.config.tls import KeyPair, NamedFile, TlsConfig
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.server import TlsServer

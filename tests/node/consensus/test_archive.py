@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from tests.node.lagging import SETTINGS
-from tests.node.maintenance.real_disks import Lines
+from tests.node.space.real_disks import Lines
 from trioetcd.node.background import purge
 from trioetcd.peer.transport import Transport
 from trioetcd.raft import Message, MessageType

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 import trio
 
-from tests.node.maintenance.real_disks import Lines
+from tests.node.space.real_disks import Lines
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
 from trioetcd.node.calls import ANYONE

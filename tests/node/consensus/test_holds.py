@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.node.maintenance.real_disks import Lines
+from tests.node.space.real_disks import Lines
 from trioetcd.node.background import purge
 from trioetcd.node.consensus.snapshotting import IncomingSnapshot
 from trioetcd.node.space import disk_monitor

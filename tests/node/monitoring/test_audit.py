@@ -15,7 +15,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.node.auth.auth_calls import log_in, set_up
-from tests.proxy.rig import raw_client
+from tests.tools.proxy.rig import raw_client
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.api.standby import StandbyRequest

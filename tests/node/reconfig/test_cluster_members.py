@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from tests.node.faults import power_off_at
 from tests.node.lagging import fall_behind, one_far_behind, slow_down_applier
-from tests.node.v2_calls import connected
+from tests.node.v2.v2_calls import connected
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError

@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from tests.node.lagging import SETTINGS
-from tests.node.maintenance.real_disks import Lines
+from tests.node.space.real_disks import Lines
 from trioetcd.log import null_logger
 from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.storage.wal.segment import present_segments

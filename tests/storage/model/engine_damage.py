@@ -49,7 +49,8 @@ class DamageSteps(EngineSteps):
             if tables := manifest_of(path).tables:
                 table = self.random.choice(tables)
                 file = table_path(path, table.number)
-                # The filter and the index follow the data. Their damage can mislead a lookup: see test_lost_records.py.
+                # The filter and the index follow the data. Their damage can mislead a lookup:
+                # see tests/storage/engine/test_lost_records.py.
                 data_bytes = max(offset + size for _, offset, size in _data_blocks(file.read_bytes()))
                 offset = self.random.randrange(data_bytes)
                 self._check_contents_or_failure(engine, self._flip(file, offset))

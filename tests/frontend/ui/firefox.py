@@ -1,0 +1,112 @@
+"""Drives a headless Firefox through WebDriver BiDi, which it speaks without a driver program."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import trio
+from trio_websocket import open_websocket_url
+
+from tests.frontend.ui.browser import START_SECONDS_MAX, Page, PageError
+from tests.harness.tiers import require
+
+_KEYS = {"Enter": "\ue006", "Tab": "\ue004"}
+
+
+def firefox() -> str:
+    return require("firefox-esr", "firefox")
+
+
+class FirefoxPage(Page):
+    """The browser's only tab."""
+
+    async def attach(self) -> None:
+        await self.send("session.new", capabilities={})
+        await self.send("session.subscribe", events=["log.entryAdded"])
+        self._context = (await self.send("browsingContext.getTree"))["contexts"][0]["context"]
+
+    def _error_text(self, message: dict[str, Any]) -> str:
+        return f"{message['error']}: {message['message']}"
+
+    def _note(self, message: dict[str, Any]) -> None:
+        if message.get("method") == "log.entryAdded" and message["params"]["level"] == "error":
+            self.problems.append(message["params"]["text"])
+
+    async def open(self, url: str) -> None:
+        await self.send("browsingContext.navigate", context=self._context, url=url, wait="complete")
+
+    async def preload(self, script: str) -> None:
+        await self.send("script.addPreloadScript", functionDeclaration=f"() => {{ {script} }}")
+
+    async def value(self, expression: str) -> Any:
+        target = {"context": self._context}
+        answer = await self.send("script.evaluate", expression=expression, target=target, awaitPromise=True)
+        if "exceptionDetails" in answer:
+            raise PageError(f"{expression}: {answer['exceptionDetails']['text']}")
+        return _plain(answer["result"])
+
+    async def _click_at(self, x: float, y: float, times: int) -> None:
+        click = [{"type": kind, "button": 0} for kind in ("pointerDown", "pointerUp")]
+        await self._perform("pointer", [{"type": "pointerMove", "x": round(x), "y": round(y)}, *click * times])
+
+    async def insert(self, text: str) -> None:
+        keys = text.replace("\n", _KEYS["Enter"])
+        await self._perform("key", [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")])
+
+    async def press(self, key: str) -> None:
+        await self.insert(_KEYS[key])
+
+    async def _perform(self, device: str, actions: list[dict[str, Any]]) -> None:
+        source = {"type": device, "id": device, "actions": actions}
+        await self.send("input.performActions", context=self._context, actions=[source])
+        await self.send("input.releaseActions", context=self._context)  # or the next click would count as a double one
+
+    async def look(self, *, width: int = 1360, height: int = 860, theme: str = "light") -> None:
+        assert theme == "light", "the theme cannot be emulated"
+        viewport = {"width": width, "height": height}
+        await self.send("browsingContext.setViewport", context=self._context, viewport=viewport)
+
+    async def screenshot(self, path: Path) -> None:
+        answer = await self.send("browsingContext.captureScreenshot", context=self._context)
+        await trio.Path(path).write_bytes(base64.b64decode(answer["data"]))
+
+
+def _plain(remote: dict[str, Any]) -> Any:
+    """Convert a serialized JavaScript value."""
+    if remote["type"] == "array":
+        return [_plain(one) for one in remote["value"]]
+    if remote["type"] == "object":
+        return {name: _plain(one) for name, one in remote["value"]}
+    return remote.get("value")
+
+
+@asynccontextmanager
+async def in_firefox(profile: Path) -> AsyncIterator[Page]:
+    """Start the browser with an empty profile, and yield its tab."""
+    await trio.Path(profile).mkdir()
+    command = [firefox(), "--headless", "--no-remote", "--profile", str(profile), "--remote-debugging-port=0"]
+    process = subprocess.Popen(  # noqa: ASYNC220 # starting it takes a moment, and nothing else runs here
+        command, env={**os.environ, "HOME": str(profile)}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
+    try:
+        address = trio.Path(profile / "WebDriverBiDiServer.json")
+        with trio.fail_after(START_SECONDS_MAX):
+            while not await address.exists() or "}" not in await address.read_text():
+                assert process.poll() is None, f"the browser exited at startup with code {process.returncode}"
+                await trio.sleep(0.05)
+        url = "ws://{ws_host}:{ws_port}/session".format_map(json.loads(await address.read_text()))
+        async with open_websocket_url(url, max_message_size=1 << 26) as socket:
+            page = FirefoxPage(socket)
+            await page.attach()
+            yield page
+    finally:
+        process.terminate()
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(process.wait)
