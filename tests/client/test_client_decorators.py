@@ -31,7 +31,7 @@ from trioetcd.testing.virtual import VirtualEtcd
 KINDS = ["function", "generator", "coroutine", "async generator"]
 LOCKS = {name: lambda client, name=name: getattr(client, name)("l") for name in ("lock", "read_lock", "write_lock")}
 GENERATORS = {name: f"open_{name}" for name in ("watch", "history", "lease", "snapshot", "lock")} | {
-    "mirror": "Follower.open",
+    "mirror": "MirrorUpdater.open",
     "register": "open_registration",
 }
 """The generator behind a block of the Trio client, unless it is the method itself."""

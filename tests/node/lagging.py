@@ -24,10 +24,10 @@ def always_send_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archive, "SNAPSHOT_BYTES_MIN", math.inf)
 
 
-def end_holds(cluster: MemoryCluster) -> None:
+def end_pins(cluster: MemoryCluster) -> None:
     """Let a follower need another snapshot although it has not caught up after the last one."""
     for member in cluster.running:
-        member.parts.holds._holds.clear()
+        member.parts.pins._pins.clear()
 
 
 def slow_down_applier(monkeypatch: pytest.MonkeyPatch, member: MemoryMember, *, entry_seconds: float) -> None:
@@ -56,7 +56,7 @@ async def follower_of(cluster: MemoryCluster) -> MemoryMember:
 async def fall_behind(cluster: MemoryCluster, behind: MemoryMember) -> None:
     """Isolate a member until the entries that it lacks are compacted, and drop the messages in flight."""
     cluster.isolate(behind)
-    end_holds(cluster)
+    end_pins(cluster)
     await put_many(cluster, 20)
     if not all(peer.active for peer in behind.parts.driver._transport.status().peers):
         await trio.sleep(DEFAULT_TIMEOUTS.dial_seconds)  # without streams, the entries wait in a POST until it fails

@@ -12,7 +12,7 @@ from tests.node.space.real_disks import Lines
 from trioetcd.node.supervisor import Role, Supervisor
 from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import EngineClosed, EngineDamage
-from trioetcd.storage.released import StoreReleased
+from trioetcd.storage.unloaded import StoreUnloaded
 
 DAMAGE = EngineDamage(Path("db"), "checksum mismatch")
 NO_DESCRIPTOR = OSError(errno.EMFILE, "Too many open files")
@@ -65,7 +65,7 @@ async def test_damage_has_one_consequence_in_every_task(autojump_clock, role, is
 
 
 @pytest.mark.parametrize("is_started", [True, False])
-@pytest.mark.parametrize("error", [NO_DESCRIPTOR, EngineClosed(Path("db")), StoreReleased(), KeyError("a bug")])
+@pytest.mark.parametrize("error", [NO_DESCRIPTOR, EngineClosed(Path("db")), StoreUnloaded(), KeyError("a bug")])
 async def test_an_advisory_task_is_restarted_and_its_error_is_logged_once(autojump_clock, error, is_started):
     events, log, failure = await supervise(Role.ADVISORY, error, is_started=is_started)
     assert failure is None

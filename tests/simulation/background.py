@@ -12,8 +12,7 @@ from tests.simulation.health import compaction_seconds
 from tests.simulation.member import ThreadedMember
 from tests.simulation.operations import MEMBERS_MAX, Rig
 from tests.simulation.world import World
-from trioetcd.node.consensus import wal_holds as holds
-from trioetcd.node.consensus import write_behind
+from trioetcd.node.consensus import wal_pins, write_behind
 from trioetcd.node.leases.lessor import _BUCKET_SECONDS, _SPREAD_RATE, RETRY_SECONDS
 from trioetcd.raft.progress import ProgressState
 from trioetcd.storage.machine import StateMachine
@@ -137,18 +136,18 @@ class BackgroundChecks:
         return any(one.state is ProgressState.SNAPSHOT and to not in sending for to, one in followers.items())
 
     def _hold_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
-        """WAL segments are held only by a leader, for a live member. `check_at_rest` covers one that has caught up."""
+        """Only a leader pins WAL segments, for a live member. `check_at_rest` covers one that has caught up."""
         parts, late_messages = member.parts, member.late_messages
-        for to, hold in parts.holds._holds.items():
+        for to, pin in parts.pins._pins.items():
 
-            def is_over(to: int = to, hold: object = hold) -> bool:
-                return parts.holds._holds.get(to) is not hold or member.late_messages > late_messages
+            def is_over(to: int = to, pin: object = pin) -> bool:
+                return parts.pins._pins.get(to) is not pin or member.late_messages > late_messages
 
             is_down = not any(one.id == to for one in self._cluster.running) and to not in self._receivers(member)
             if to not in parts.raw_node.status().progress:
                 yield f"releasing the WAL for former follower {to:x}", 2 * member.config.tick_seconds, is_over
             elif is_down and "tick" not in vars(parts.raw_node):
-                seconds = (holds.SILENT_ELECTIONS + 1) * member.config.election_timeout_ms / 1000 + _POLL_SECONDS
+                seconds = (wal_pins.SILENT_ELECTIONS + 1) * member.config.election_timeout_ms / 1000 + _POLL_SECONDS
                 yield f"releasing the WAL for dead follower {to:x}", seconds, is_over
 
     def _lacks_quorum(self, leader: ThreadedMember) -> bool:

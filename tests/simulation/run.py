@@ -57,7 +57,7 @@ _SETTINGS = {
 _LIMITS = {
     "trioetcd.node.consensus.waiting_writes.BATCH_BYTES_MAX": 3000,  # half of a WAL segment must hold an entry
     "trioetcd.node.compaction.auto_compaction.REVISION_POLL_SECONDS": 2.0,
-    "trioetcd.node.consensus.wal_holds.SILENT_ELECTIONS": 1,  # no outage lasts for ten
+    "trioetcd.node.consensus.wal_pins.SILENT_ELECTIONS": 1,  # no outage lasts for ten
     "trioetcd.node.space.quota_monitor.INTERVAL_SECONDS": 1.0,
     "trioetcd.node.maintenance.corruption._RETRY_PAUSE_FACTOR": 1,  # after a slow hash, it would outlast the recovery
 }

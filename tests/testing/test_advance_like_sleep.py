@@ -83,7 +83,7 @@ PLANTED_BUGS: dict[str, tuple[Case, object, str, object, str]] = {
     "v2 keys never come due": (HEALTHY, V2Expiry, "_seconds_until_due", _never, "v2 key"),
     "gRPC sessions never come due": (HEALTHY, GrpcServer, "_seconds_until_due", _never, "silent gRPC"),
     "HTTP connections never come due": (HEALTHY, Reaper, "_seconds_until_due", _never, "silent HTTP"),
-    "timers lose their phase": (HEALTHY, timers._Held, "fire_after", _fire_without_phase, "watch key/"),
+    "timers lose their phase": (HEALTHY, timers._PostponedTimer, "fire_after", _fire_without_phase, "watch key/"),
     "monitors make no last check": (QUOTA, timers.HeldTimers, "held", _hold_without_a_last_check, "alarm"),
     "a change does not end a skip": (LEADER_FAILS_DURING, quiet, "_state", lambda _: None, "put during"),
     "a skip begins despite a fault": (LEADER_FAILS_BEFORE, quiet, "_obstacle", lambda _: None, "leader of"),

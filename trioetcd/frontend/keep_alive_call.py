@@ -3,8 +3,8 @@
 Go's client renews all its leases on one stream, and matches the responses by ID. All queued requests are served
 together, because a checkpoint per message would limit the stream to one message per event loop iteration.
 
-A lease whose renewal is `Blocked` is *held*. The renewal is retried after a pause, and until it succeeds the lease's
-further requests are only counted. Waiting would take a task per renewal, and at a follower a connection to the leader.
+A renewal that is `Blocked` is retried after a pause, and until it succeeds the lease's further requests are only
+counted. Waiting would take a task per renewal, and at a follower a connection to the leader.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from trioetcd.node.methods import Batched, Blocked, InlineSender, retry_pause_se
 from trioetcd.scheduling.waiters import Signal
 
 _REQUESTS_AHEAD_MAX: Final = 16_384
-"""Reading pauses when a stream has this many queued requests, or this many held leases."""
+"""Reading pauses when a stream has this many queued requests, or this many blocked leases."""
 _REPEATS_MAX: Final = 16_384
-"""Beyond this many repeats, those of one held lease share a response. Go's client repeats twice per second, so pausing
-would soon stop the renewals of its other leases."""
+"""Beyond this many repeats, those of one blocked lease share a response. Go's client repeats twice per second, so
+pausing would soon stop the renewals of its other leases."""
 _RETRY_SECONDS_PER_LEASE: Final = 30e-6  # several times the CPU time of a retry
 
 BATCHED_PER_ITERATION: Final = 256
@@ -36,7 +36,7 @@ _TIMEOUT: Final = ApiError.of(ErrorKind.TIMEOUT)
 
 
 @dataclass(slots=True)
-class _Held:
+class _BlockedLease:
     request: LeaseKeepAliveRequest
     since: float
     repeats: int = 0  # later requests, which need a renewal that starts after their arrival
@@ -50,18 +50,18 @@ class KeepAliveCall:
         self._context = context
         self._requests: list[LeaseKeepAliveRequest] = []
         self._responses: deque[object] = deque()
-        self._held: dict[int, _Held] = {}  # each one's request is in `_retries` or in `_requests`
-        self._repeats = 0  # of all held leases
+        self._blocked: dict[int, _BlockedLease] = {}  # each one's request is in `_retries` or in `_requests`
+        self._repeats = 0  # of all blocked leases
         self._retries: list[LeaseKeepAliveRequest] = []
         self._retry_at = math.inf
-        self._held_at = 0.0  # of the latest lease
-        self._answered_at = 0.0  # kept only while leases are held, starting when the first one was
+        self._blocked_at = 0.0  # of the latest lease
+        self._answered_at = 0.0  # kept only while leases are blocked, starting when the first one was
         self._is_finished = False
         self._queued = Signal()
         self._served = Signal()
 
     async def handle(self, request: object) -> None:
-        while len(self._requests) >= _REQUESTS_AHEAD_MAX or len(self._held) >= _REQUESTS_AHEAD_MAX:
+        while len(self._requests) >= _REQUESTS_AHEAD_MAX or len(self._blocked) >= _REQUESTS_AHEAD_MAX:
             await self._served.wait()
         self._requests.append(cast("LeaseKeepAliveRequest", request))
         self._queued.set()
@@ -80,8 +80,8 @@ class KeepAliveCall:
         if (self._responses or self._requests) and not len(self._responses) % BATCHED_PER_ITERATION:
             await trio.lowlevel.checkpoint()
         while not self._responses:
-            if self._held:
-                await self._serve_beside_held()
+            if self._blocked:
+                await self._serve_beside_blocked()
             elif self._requests:
                 await self._serve()
             elif self._is_finished:
@@ -94,19 +94,20 @@ class KeepAliveCall:
         results = await self._method.serve(self._requests.copy(), self._context)
         served = self._requests[: len(results)]
         del self._requests[: len(results)]
-        if self._held or Blocked in map(type, results):
+        if self._blocked or Blocked in map(type, results):
             now = trio.current_time()
             for request, result in zip(served, results, strict=True):
                 if not self._counts_as_repeat(request):
                     self._settle(request.ID, result, now)
             if self._retries:
-                seconds = max(retry_pause_seconds(now - self._held_at), len(self._held) * _RETRY_SECONDS_PER_LEASE)
+                seconds_min = len(self._blocked) * _RETRY_SECONDS_PER_LEASE
+                seconds = max(retry_pause_seconds(now - self._blocked_at), seconds_min)
                 self._retry_at = min(self._retry_at, now + seconds)
         else:
             self._responses += results
         self._served.set()
 
-    async def _serve_beside_held(self) -> None:
+    async def _serve_beside_blocked(self) -> None:
         """Serve the queued requests and the retries that are due, or wait for either."""
         if trio.current_time() >= self._retry_at:
             self._requests += self._retries
@@ -121,38 +122,38 @@ class KeepAliveCall:
             await self._serve()
         except ApiError as error:
             # An error ends the stream. A lease that waited in vain must not end it for those that are being renewed.
-            held = self._held.get(self._requests[0].ID)
-            if error != _TIMEOUT or held is None or self._answered_at <= held.since:
+            blocked = self._blocked.get(self._requests[0].ID)
+            if error != _TIMEOUT or blocked is None or self._answered_at <= blocked.since:
                 raise
-            held.request = self._requests[0] = LeaseKeepAliveRequest(held.request.ID)
-            held.since = trio.current_time()
+            blocked.request = self._requests[0] = LeaseKeepAliveRequest(blocked.request.ID)
+            blocked.since = trio.current_time()
         if trio.current_time() >= self._answered_at + self._method.timeout_seconds:
             raise ApiError.of(ErrorKind.TIMEOUT)
 
     def _counts_as_repeat(self, request: LeaseKeepAliveRequest) -> bool:
-        held = self._held.get(request.ID)
-        if held is None or held.request is request:
+        blocked = self._blocked.get(request.ID)
+        if blocked is None or blocked.request is request:
             return False
-        if not held.repeats or self._repeats < _REPEATS_MAX:
-            held.repeats += 1
+        if not blocked.repeats or self._repeats < _REPEATS_MAX:
+            blocked.repeats += 1
             self._repeats += 1
         return True
 
     def _settle(self, lease_id: int, result: object, now: float) -> None:
         if isinstance(result, Blocked):
-            self._hold(result.request, now)
+            self._retry_later(result.request, now)
             return
         self._responses.append(result)
         self._answered_at = now
-        if (held := self._held.pop(lease_id, None)) is not None:
-            self._requests += [LeaseKeepAliveRequest(lease_id) for _ in range(held.repeats)]
-            self._repeats -= held.repeats
+        if (blocked := self._blocked.pop(lease_id, None)) is not None:
+            self._requests += [LeaseKeepAliveRequest(lease_id) for _ in range(blocked.repeats)]
+            self._repeats -= blocked.repeats
 
-    def _hold(self, request: LeaseKeepAliveRequest, now: float) -> None:
-        if not self._held:
+    def _retry_later(self, request: LeaseKeepAliveRequest, now: float) -> None:
+        if not self._blocked:
             self._answered_at = now
-        if (held := self._held.get(request.ID)) is None:
-            self._held[request.ID], self._held_at = _Held(request, now), now
+        if (blocked := self._blocked.get(request.ID)) is None:
+            self._blocked[request.ID], self._blocked_at = _BlockedLease(request, now), now
         else:
-            held.request = request
+            blocked.request = request
         self._retries.append(request)

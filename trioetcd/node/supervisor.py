@@ -27,7 +27,7 @@ from trioetcd.log import Logger, Throttle
 from trioetcd.node.errors import STORAGE_FAILURES, is_fatal
 from trioetcd.storage.disk.filesystem import NO_DESCRIPTOR_ERRNOS, NO_SPACE_ERRNOS, DiskFailure
 from trioetcd.storage.engine import EngineClosed
-from trioetcd.storage.released import StoreReleased
+from trioetcd.storage.unloaded import StoreUnloaded
 from trioetcd.util.error_groups import leaves
 
 Run = Callable[..., Awaitable[None]]
@@ -141,7 +141,7 @@ class Supervisor:
         """Log an error or record it as the member's failure. Return False if it must propagate instead."""
         causes, task = list(leaves(error)), trio.lowlevel.current_task().name
         if role is Role.ADVISORY and not is_fatal(error):
-            is_bug = not all(isinstance(cause, OSError | EngineClosed | StoreReleased) for cause in causes)
+            is_bug = not all(isinstance(cause, OSError | EngineClosed | StoreUnloaded) for cause in causes)
             if is_bug and not self._contains_defects:
                 return False
             if (held_back := self._throttle.admit((task, type(causes[0])))) is not None:

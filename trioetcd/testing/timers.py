@@ -20,7 +20,7 @@ import trio
 from trioetcd.scheduling.routine import NeededIn, Timers
 
 
-class _Held(NamedTuple):
+class _PostponedTimer(NamedTuple):
     scope: trio.CancelScope
     at: float
     period: float
@@ -42,7 +42,7 @@ class HeldTimers(Timers):
     def __init__(self) -> None:
         self._held_since = math.inf
         self._latest: WeakKeyDictionary[trio.lowlevel.Task, trio.CancelScope] = WeakKeyDictionary()
-        self._held: dict[trio.lowlevel.Task, _Held] = {}
+        self._held: dict[trio.lowlevel.Task, _PostponedTimer] = {}
         self._needs: dict[trio.lowlevel.Task, NeededIn] = {}  # of the held timers that have one
 
     def timer(self, at: float, needed_in: NeededIn | None) -> trio.CancelScope:
@@ -52,7 +52,7 @@ class HeldTimers(Timers):
         self._held.pop(task, None)
         self._needs.pop(task, None)
         if previous is not None and self._held_since <= previous.deadline <= now < at:
-            self._held[task] = _Held(scope, at, at - now)
+            self._held[task] = _PostponedTimer(scope, at, at - now)
             if needed_in is None:
                 scope.deadline = math.inf
             else:

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.client.operations.scan import Scan
-from trioetcd.client.recipes.mirror import Follower, Mirror
+from trioetcd.client.recipes.mirror import Mirror, MirrorUpdater
 from trioetcd.testing.cluster import MemoryCluster
 
 pytestmark = pytest.mark.usefixtures("transport")
@@ -120,7 +120,7 @@ async def test_a_mirror_survives_a_compaction_during_the_initial_range_scan(auto
             return page
 
         request = m.RangeRequest(key=b"c/", range_end=b"c0")
-        async with Follower(
+        async with MirrorUpdater(
             random=Random(1),
             read=lambda: Scan(get=get, request=request, page_size=2),
             watch=lambda revision: client.watch("c/", prefix=True, start_revision=revision),

@@ -30,7 +30,7 @@ class Segments(Files):
         self.removed: list[str] = []
         self.marker = WalSnapshot()
 
-    def untrack_oldest(self, max_files: int, *, first_held: None) -> list[str]:
+    def untrack_oldest(self, max_files: int, *, first_pinned: None) -> list[str]:
         return self.purge(max_files)
 
     def remove(self, names: Sequence[str]) -> None:
@@ -43,7 +43,7 @@ async def test_old_wal_and_snapshot_files_are_purged_every_30_seconds(autojump_c
         wal=wal,
         snapshots=snapshots,
         max_wals=2,
-        first_held=lambda: None,
+        first_pinned=lambda: None,
         max_snapshots=1,
         run_blocking=inline,
         log=null_logger(),
@@ -66,7 +66,7 @@ async def test_a_retention_limit_of_zero_keeps_all_wal_and_snapshot_files() -> N
         wal=wal,
         snapshots=snapshots,
         max_wals=0,
-        first_held=lambda: None,
+        first_pinned=lambda: None,
         max_snapshots=0,
         run_blocking=inline,
         log=null_logger(),

@@ -30,7 +30,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import START_OF_TIME, MemoryMember, open_client
 from trioetcd.tools.standby.forced_promotion import force_promotion
 from trioetcd.tools.standby.promotion import Promoted, Promotion
-from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.replication import ReplicationLoop
 from trioetcd.tools.standby.resync import Rejoined, rejoin
 from trioetcd.tools.standby.snapshots import make_standby, read_members
 from trioetcd.tools.standby.source import Runtime, Source
@@ -133,7 +133,7 @@ class Pair(NamedTuple):
         return {"source": self.source_client, "standby": self.standby_client, "runtime": self.runtime}
 
     async def follow(self, **options: Any) -> None:
-        await Follower(hash_seconds=5, **self.arguments | options).run()
+        await ReplicationLoop(hash_seconds=5, **self.arguments | options).run()
 
     @asynccontextmanager
     async def following(self, **options: Any) -> AsyncIterator[None]:

@@ -51,7 +51,7 @@ from trioetcd.testing.simulation import simulate
 from trioetcd.tools.standby.fence import unfence
 from trioetcd.tools.standby.forced_promotion import force_promotion
 from trioetcd.tools.standby.promotion import Promotion, PromotionFailed
-from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.replication import ReplicationLoop
 from trioetcd.tools.standby.resync import rejoin
 from trioetcd.tools.standby.session import NotStandby
 
@@ -239,7 +239,7 @@ class Search:
                 match verb:
                     case "follow":
                         began_ms = self._runtime.now_ms()
-                        follower = Follower(hash_seconds=900, source_endpoints=urls, **both)
+                        follower = ReplicationLoop(hash_seconds=900, source_endpoints=urls, **both)
                         with trio.move_on_after(_FOLLOW_SECONDS):
                             await follower.run()
                         return "succeeded" if follower.status.synced_ms > began_ms else "failed"

@@ -31,7 +31,7 @@ from trioetcd.client.blocks import background
 from trioetcd.scheduling.slicing import SliceSize
 from trioetcd.storage.changes import Changes, Delete, Diverged, Put, Revision, encode_changes
 from trioetcd.storage.identity.history import History, cut, decode_history, encode_history
-from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.replication import ReplicationLoop
 from trioetcd.tools.standby.session import NotStandby, StandbyClient, StandbySession, read_status
 from trioetcd.tools.standby.snapshots import make_standby
 
@@ -270,7 +270,7 @@ async def test_the_replicator_reports_a_rejected_password_and_resumes_with_the_c
 async def test_replicator_health_and_lag_reflect_a_source_outage_and_recovery(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
-    follower = Follower(hash_seconds=5, **pair.arguments)
+    follower = ReplicationLoop(hash_seconds=5, **pair.arguments)
     async with background() as nursery:
         nursery.start_soon(follower.run)
         await trio.sleep(2)

@@ -27,7 +27,7 @@ from trioetcd.storage.changes import Diverged
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.tools.standby.fence import unfence
 from trioetcd.tools.standby.promotion import PromotionFailed
-from trioetcd.tools.standby.replication import Follower
+from trioetcd.tools.standby.replication import ReplicationLoop
 from trioetcd.tools.standby.session import read_status
 
 
@@ -53,7 +53,7 @@ async def family(request: pytest.FixtureRequest, pair: Pair) -> AsyncIterator[Fa
 async def test_a_standby_reports_its_siblings_fence_and_then_follows_the_sibling(
     autojump_clock: MockClock, family: Family
 ) -> None:
-    follower = Follower(hash_seconds=5, **family.second.arguments)
+    follower = ReplicationLoop(hash_seconds=5, **family.second.arguments)
     async with background() as nursery:
         nursery.start_soon(follower.run)
         await trio.sleep(2)

@@ -35,7 +35,7 @@ from trioetcd.client.decorators import F, decorate
 from trioetcd.client.misuse import NotAsync
 from trioetcd.client.operations.keys import K
 from trioetcd.client.operations.values import V
-from trioetcd.client.recipes.mirror import Follower
+from trioetcd.client.recipes.mirror import MirrorUpdater
 from trioetcd.client.recipes.transaction import Attempts
 from trioetcd.client.result import CLOSED, Result, wait_any
 from trioetcd.client.statements import if_cut_short, tracked_exit
@@ -158,15 +158,15 @@ class Runner(Waiter):
 
     def mirror(
         self,
-        follower: Callable[[], Follower[V, K]],
+        updater: Callable[[], MirrorUpdater[V, K]],
         facade: Callable[[Runner, Handle[trio_api.Mirror[V, K]]], R],
     ) -> AbstractContextManager[R]:
         """Like `block`, for a mirror, which continues in a forked child."""
-        return FacadeBlock(lambda: self.hold(follower().open()), partial(self._stay_in_mirror, follower, facade))
+        return FacadeBlock(lambda: self.hold(updater().open()), partial(self._stay_in_mirror, updater, facade))
 
     def _stay_in_mirror(
         self,
-        follower: Callable[[], Follower[V, K]],
+        updater: Callable[[], MirrorUpdater[V, K]],
         facade: Callable[[Runner, Handle[trio_api.Mirror[V, K]]], R],
         block: HoldBlock[trio_api.Mirror[V, K]],
     ) -> Generator[R]:
@@ -177,7 +177,7 @@ class Runner(Waiter):
                 return Handle(hold.entered().closed_copy())
             seconds = _RELOAD_SECONDS if self.seconds is None else min(self.seconds, _RELOAD_SECONDS)
             self.refuse_own_thread()
-            again = Hold(self.thread, follower().resume(hold.entered(), seconds))
+            again = Hold(self.thread, updater().resume(hold.entered(), seconds))
             reopened.append(HoldBlock(self, again))
             return Handle(again.enter(), hold=again)
 

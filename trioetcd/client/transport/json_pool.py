@@ -22,7 +22,7 @@ from trioetcd.client.transport.failures import blames_endpoint, is_final
 from trioetcd.client.transport.methods import Method
 from trioetcd.client.transport.probe import Send, member_of
 from trioetcd.client.transport.silence import SilenceWatch, transfer_seconds
-from trioetcd.client.transport.trial import Follower
+from trioetcd.client.transport.trial import Movable
 
 if TYPE_CHECKING:
     from trioetcd.client.transport.json_transport import JsonConnection
@@ -58,7 +58,7 @@ class JsonPool:
         """True if the server has responded over HTTP/1.1 since the last failure."""
 
     async def call(
-        self, method: Method, request: object, token: str | None, *, repeatable: bool, follower: Follower | None
+        self, method: Method, request: object, token: str | None, *, repeatable: bool, movable: Movable | None
     ) -> Any:
         """Send a unary request. A read that fails on a reused connection is retried on a new one."""
         if self._probed is not None and not (self._probed.is_set() or any(one.member_id for one in self._idle)):
@@ -66,8 +66,8 @@ class JsonPool:
                 await self._probed.wait()
         idle = await self._take_idle()
         connection = idle or await self._dial(must_greet=not repeatable)
-        if follower is not None:
-            follower.member_id = connection.member_id
+        if movable is not None:
+            movable.member_id = connection.member_id
         try:
             return await self._call_on(connection, method, request, token)
         except ServerSilent:

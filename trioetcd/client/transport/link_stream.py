@@ -11,7 +11,7 @@ from trioetcd.client.transport.contact import Contact
 from trioetcd.client.transport.grpc_watches import OneWatch, OpenMessages, SharedWatches
 from trioetcd.client.transport.probe import member_of
 from trioetcd.client.transport.silence import Expectation, SilenceWatch
-from trioetcd.client.transport.trial import Follower
+from trioetcd.client.transport.trial import Movable
 
 
 class LinkStream(Messages):
@@ -22,7 +22,7 @@ class LinkStream(Messages):
         self._contact = contact
         self._silence = silence
         self._expectation: Expectation | None = None
-        self.follower: Follower | None = None
+        self.movable: Movable | None = None
         """Set for a watch."""
         self.member_id: int | None = None
         """The member of a watch: None before its first response, and 0 if the server does not name it."""
@@ -50,11 +50,11 @@ class LinkStream(Messages):
             with self._expectation.waiting():
                 message = await self._messages.receive()
             self.close()
-            if self.follower is not None and message is not None and not self.follower.member_id:
-                self.follower.member_id = member_of(message)
+            if self.movable is not None and message is not None and not self.movable.member_id:
+                self.movable.member_id = member_of(message)
         if message is not None:
             self._contact.served()
-            if self.follower is not None and not self.member_id:
+            if self.movable is not None and not self.member_id:
                 self.member_id = member_of(message)
             if self.is_stalled and message.events:
                 self.confirm(trio.current_time())

@@ -65,7 +65,7 @@ class Links:
             self.preferred = min(
                 others, key=lambda other: (other.contact.is_suspect, not other.has_spare), default=link
             )
-        if link.contact.needs_trial or (has_stalled and link is not self.preferred and link.trials.has_followers):
+        if link.contact.needs_trial or (has_stalled and link is not self.preferred and link.trials.has_movables):
             was_delayed = has_stalled and link.trials.has_delayed(started_at, is_write=is_write)
             link.suspect(partial(self._alternatives_to, link), holds_writes=not was_delayed)
 

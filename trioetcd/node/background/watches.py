@@ -14,7 +14,7 @@ from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.unsynced import LANES
 from trioetcd.storage.mvcc.watch_hub import CatchUpListener
 from trioetcd.storage.mvcc.watcher import Receiver
-from trioetcd.storage.released import StoreReleased
+from trioetcd.storage.unloaded import StoreUnloaded
 
 _JITTER = 0.1  # as in etcd, so that members do not all notify simultaneously
 REFUSAL_INTERVAL_SECONDS = 0.1
@@ -59,11 +59,11 @@ class WatchCatchUp(CatchUpListener):
             await self._work[lane].wait()
 
     async def _catch_up(self, lane: range) -> bool:
-        if self._hub.store.is_released:
+        if self._hub.store.is_unloaded:
             return False  # the hub wakes this task for the store that replaces it
         try:
             return await run_slices(self._hub.catch_up_slices(lane=lane, refused=self._refused), has_priority=True)
-        except (EngineClosed, StoreReleased):
+        except (EngineClosed, StoreUnloaded):
             return True  # a snapshot replaced the store, so retry on the new one
         finally:
             if self._refused:

@@ -67,7 +67,7 @@ class Compactor:
     def _run_slice(self) -> bool:
         """Hash or compact one slice of keys, and return whether more work remains."""
         store, durations = self._machine.store, self._durations
-        if store.is_released:
+        if store.is_unloaded:
             return False  # the applier wakes this task for the store that replaces it
         started, finished = durations.clock(), store.compaction.finished_revision
         if store.compaction_hashes.run_slice(store.compaction.target()):

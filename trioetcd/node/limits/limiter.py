@@ -34,7 +34,7 @@ from trioetcd.api.services import PROBE_READ
 from trioetcd.node.auth.authenticator import Authenticator
 from trioetcd.node.calls import CallContext, WouldBlock
 from trioetcd.node.limits.charges import CallLimiter, Refused, seconds_left
-from trioetcd.node.limits.unlocking import Releases
+from trioetcd.node.limits.unlocking import LockReleases
 from trioetcd.node.limits.waiting_calls import Call, QueueFull, Ticket, WaitingCalls
 from trioetcd.scheduling.fairness.clients import Clients
 from trioetcd.scheduling.fairness.flows import OWN, Client, Flow
@@ -67,7 +67,7 @@ class Limiter(CallLimiter):
         self._authenticator = authenticator
         self._machine = authenticator.machine
         self._paused_bytes = 0
-        self._releases = Releases(authenticator)
+        self._releases = LockReleases(authenticator)
         self.waiting: Final = WaitingCalls(clients.buffers)
 
     def charge(self, name: str, context: CallContext, size_bytes: int, /, *, is_assigned: bool = False) -> Client:

@@ -25,7 +25,7 @@ _OPERATIONS_MAX: Final = 8
 """A larger transaction is not examined."""
 
 
-class Releases:
+class LockReleases:
     """Judges calls by this member's applied state."""
 
     def __init__(self, authenticator: Authenticator) -> None:
@@ -35,7 +35,7 @@ class Releases:
 
     def claim(self, request: object, context: CallContext) -> bool:
         """Return True if the request is a permitted release, and not a repeat of a recent one."""
-        if self._machine.store.is_released:
+        if self._machine.store.is_unloaded:
             return False
         op, target = self._effect_of(request)
         if target is None:

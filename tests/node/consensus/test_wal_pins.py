@@ -35,7 +35,7 @@ class Transfer:
     may_finish: trio.Event
 
     async def write(self, count: int) -> None:
-        """The database stays smaller than the entries, so a follower without a hold would get a snapshot."""
+        """The database stays smaller than the entries, so a follower without a pin would get a snapshot."""
         for _ in range(count):
             revision = (await self.leader.client.put("key", bytes(VALUE_BYTES))).header.revision
             if revision % 5 == 0:
@@ -135,7 +135,7 @@ async def test_a_follower_that_responds_keeps_its_segments_while_its_disk_stalls
 
 
 async def test_a_follower_that_stops_acknowledging_gets_a_larger_but_bounded_window(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trioetcd.node.consensus.wal_holds.INFLIGHT_BYTES_MAX", 2_000_000)
+    monkeypatch.setattr("trioetcd.node.consensus.wal_pins.INFLIGHT_BYTES_MAX", 2_000_000)
     async with slow_transfer(monkeypatch, disk_seconds=0.01) as transfer:
         await transfer.write(50)
         transfer.leader.thread_seconds = 0.1  # delays its reads of the WAL

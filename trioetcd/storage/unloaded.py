@@ -10,12 +10,12 @@ from typing import Any, Never
 from trioetcd.api.errors import ApiError, Code
 
 
-class StoreReleased(ApiError):
+class StoreUnloaded(ApiError):
     def __init__(self) -> None:
         super().__init__(Code.UNAVAILABLE, "etcdserver: the member is installing a snapshot; retry, or use another")
 
 
-class _Released:
+class _Unloaded:
     def __init__(self, count: int) -> None:
         self._count = count
 
@@ -23,11 +23,11 @@ class _Released:
         return self._count
 
     def __getattr__(self, _: object) -> Never:
-        raise StoreReleased
+        raise StoreUnloaded
 
     __getitem__ = __contains__ = __getattr__
 
 
-def released(count: int = 0) -> Any:
+def unloaded(count: int = 0) -> Any:
     """Return a container that has only its former length, for the metrics."""
-    return _Released(count)
+    return _Unloaded(count)
