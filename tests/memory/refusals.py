@@ -68,10 +68,12 @@ def _above_quota() -> None:
         (member,) = members
         release = extract_earlier_version(member.directory / "release", _RELEASE_WITHOUT_QUOTA)
         member.use_program(earlier_command(release))
+        limiting, member.wrapper = member.wrapper, []  # nothing keeps that release from being killed at this size
         with running(member):
             written = write(member, puts(b"jobs/", range(770_000)))
             report(f"{_RELEASE_WITHOUT_QUOTA} took {written:,} keys", members)
         member.use_program(trioetcd_command())
+        member.wrapper = limiting
         with running(member):
             assert int(call(member, "/v3/kv/range", JOBS | {"limit": 500}, seconds_max=SECONDS_MAX)["count"]) == written
             assert attempt(member, "/v3/kv/put", {"key": "YQ=="}) is None
