@@ -299,7 +299,8 @@ class Clients:
     def _check_response(self, request: Any, route: Route, start: _Start, response: Any) -> None:
         revision, result = response.header.revision, summarize(response)
         if _is_write(request):
-            self._find_outcome(Outcome(request, (revision, result)), start)
+            if not self._is_overtaken(request, start):
+                self._find_outcome(Outcome(request, (revision, result)), start)
         else:
             is_serializable = getattr(request, "serializable", False)
             expected = self._model.read(request, revision, 0 if is_serializable else start.compacted)
@@ -315,6 +316,14 @@ class Clients:
         oldest = start.visible_revision
         assert revision >= oldest, f"a response was stale: {route}: expected revision >= {oldest}, got {revision}"
         self.revision = max(self.revision, revision)
+
+    def _is_overtaken(self, request: Any, start: _Start) -> bool:
+        """Return whether a compaction had no effect, because a member had already done as much by itself."""
+        return (
+            isinstance(request, m.CompactionRequest)
+            and 0 < request.revision <= self._model.compacted_automatically
+            and Outcome(request, ErrorKind.COMPACTED.message) in self._model.outcomes[start.outcomes :]
+        )
 
     def _check_refusal(self, request: Any, route: Route, start: _Start, error: EtcdError) -> None:
         if _is_write(request):

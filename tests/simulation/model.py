@@ -84,7 +84,7 @@ class Model:
         self.states: list[Keys] = [{}, {}]  # by revision
         self.events: list[m.Event] = []
         self.outcomes: list[Outcome] = []
-        self.compacted = 0
+        self.compacted = self.compacted_automatically = 0
         self.leases: dict[int, int] = {}  # the TTL, by ID
         self._remaining: dict[int, int] = {}  # the checkpointed TTL, by lease ID
         self.grants = 0
@@ -118,7 +118,8 @@ class Model:
             if auth_revision >= self.auth_revision or not self._key_requests(op):
                 self.outcomes.append(Outcome(op, self._result_of(op, user)))
         elif isinstance(op, HistoryExpired):
-            self.compacted = max(self.compacted, op.revision)
+            if op.revision > self.compacted:
+                self.compacted = self.compacted_automatically = op.revision
         elif isinstance(op, m.AlarmRequest | AlarmRaised | AlarmEnded):
             self._change_alarms(op)
         elif isinstance(op, m.LeaseGrantRequest) and op.ID not in self.leases:

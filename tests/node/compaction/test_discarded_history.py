@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from tests.node.logs import Log
-from trioetcd.client.errors import NoSpace
+from trioetcd.client.errors import Compacted, NoSpace
 from trioetcd.node.environment import ProcessMemory
 from trioetcd.node.space import memory_quota
 from trioetcd.testing.cluster import MemoryCluster
@@ -157,3 +157,17 @@ async def test_a_large_host_program_costs_history_only_when_writes_need_it(autoj
         assert (quota.percent > 85, quota.quota_bytes < 0.6 * QUOTA, compacted(cluster)) == (True, True, -1)
         await lock(cluster, process, range(45, 120))
         assert compacted(cluster) > 0
+
+
+@pytest.mark.parametrize("place", range(3))
+async def test_an_operators_compaction_succeeds_although_the_members_own_came_first(autojump_clock, place):
+    """The steps for a full store are to delete and compact. Scripts stop at the first error."""
+    async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
+        client = cluster.client.at(cluster.members[place].client_url)
+        await rewrite(client, 101)
+        assert (revision := compacted(cluster)) > 0
+        for overtaken in (revision, revision - 1):
+            assert (await client.compact(overtaken, physical=True)).header.revision > revision
+        await client.compact(revision + 1)
+        with pytest.raises(Compacted):
+            await client.compact(revision + 1)
