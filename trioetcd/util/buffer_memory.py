@@ -5,6 +5,7 @@ applies. The shares add up to more than the whole, because buffers rarely fill t
 apply must never depend on one.
 
 Watchers and open streams last, unlike the contents of a buffer, so they have a count and a limit of their own.
+`node/space/memory_quota.py` explains both sizes. The leader applies its own share to its followers' entries.
 """
 
 from __future__ import annotations
