@@ -72,7 +72,7 @@ def test_the_formula_is_the_sum_of_the_tables() -> None:
 
     page = (REPOSITORY / "docs" / "BUFFERS.md").read_text()
     sized = {
-        heading: re.findall(r"^\| (.+?) \| [\d,]+ [KM]iB \|", section, re.MULTILINE)
+        heading: re.findall(r"^\| ([^|]+) \| [\d,]+ [KM]iB \|", section, re.MULTILINE)
         for heading, _, section in (part.partition("\n") for part in page.split("\n## "))
     }
     further_requests = "Further requests on an HTTP/2 stream"
