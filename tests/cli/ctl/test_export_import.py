@@ -187,11 +187,11 @@ def test_commands_accept_a_negative_lease_id_as_they_print_it():
 @pytest.mark.slow
 async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: MockClock, tmp_path: Path):
     """A member refuses the calls that it cannot start within five seconds, so not all of a batch fit."""
-    lines = [line for one in range(1, 31) for line in (LeaseLine(one, 600), KeyLine(b"%02d" % one, b"", one))]
+    lines = [line for one in range(1, 31) for line in (LeaseLine(one, 600), KeyLine(b"k%02d" % one, b"", one))]
     exported, count = [], Tally("copied")
     async with limited(tmp_path, "default: {calls-per-second: 2}") as world:
         await KeyWriter(world.cluster.client).write(lines)
-        await export_import._export(world.cluster.client, b"", exported.append, count)
+        await export_import._export(world.cluster.client, b"k", exported.append, count)
     assert [read_line(line) for line in exported] == lines
 
 

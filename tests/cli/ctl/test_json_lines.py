@@ -20,3 +20,8 @@ def test_an_integer_lease_ttl_is_accepted_as_an_int_a_float_or_a_string(ttl):
 def test_a_non_integer_lease_ttl_is_rejected(ttl):
     with pytest.raises(LineError, match="whole number of seconds"):
         read_line(f'{{"lease": "1f", "ttl": {ttl}}}')
+
+
+def test_the_mark_of_a_lock_must_be_a_boolean():
+    with pytest.raises(LineError, match="true or false"):
+        read_line('{"lease": "1f", "ttl": 60, "has_lock": "false"}')

@@ -28,6 +28,17 @@ async def delete_all(client):
     return (await client.delete("", prefix=True)).header.revision
 
 
+async def log_in_for_prefix(world, permission):
+    for line in (
+        "role add r",
+        f"role grant-permission r {permission} a/ --prefix",
+        "user add u:p",
+        "user grant-role u r",
+    ):
+        await world.succeed(line)
+    world.etcd.credentials = ("u", "p")
+
+
 @pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("kind", ["trioetcd", "newest-etcd"])
@@ -121,16 +132,9 @@ async def test_a_lease_that_ends_just_before_the_write_only_loses_its_own_keys(a
 @pytest.mark.slow
 async def test_a_user_who_may_use_only_a_prefix_is_told_to_pass_it(autojump_clock):
     async with open_world() as world:
-        for line in (
-            "role add r",
-            "role grant-permission r readwrite a/ --prefix",
-            "user add u:p",
-            "user grant-role u r",
-        ):
-            await world.succeed(line)
         await world.root.txn(success=[put_op("a/k", "v"), put_op("b/k", "v")])
         line = f"undo {await delete_all(world.root)}"
-        world.etcd.credentials = ("u", "p")
+        await log_in_for_prefix(world, "readwrite")
         assert "pass a --prefix" in (await world.run(line)).stderr
         await world.succeed(f"{line} --prefix a/")
         assert await contents(world.root) == {"a/k": ("v", 0)}
@@ -242,6 +246,69 @@ async def test_restoring_a_prefix_does_not_revive_the_lease_of_a_lock_outside_it
         await save_and_lose(world, "restore-prefix")
         await world.succeed("backup restore-prefix b app/ --keep-ended-leases --yes")
         assert (await contents(world.root))["app/a"][1] not in (0, 7)
+
+
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize("command", ["import -", "import keys"])
+async def test_importing_a_prefix_does_not_revive_the_lease_of_a_lock_outside_it(autojump_clock, command):
+    async with open_world() as world:
+        for key, lease in (("app/a", 7), ("app/b", 8)):
+            await world.root.put(key, "", lease=await world.root.lease_grant(600, lease_id=lease))
+        await world.root.put("lock/7", "", lease=7)
+        await world.root.put("other/7", "", lease=8)
+        Path("keys").write_text(text := await world.succeed("export --prefix app/"))  # noqa: ASYNC240 # as above
+        await world.succeed(command, text)
+        assert (await contents(world.root))["app/a"] == ("", 7)  # its owner still has the lock
+        for lease in (7, 8):
+            await world.root.lease_revoke(lease)
+        assert "nobody renews" in (await world.run(command, text)).stderr
+        after = await contents(world.root)
+        assert (after.pop("app/a")[1] in (0, 7), after) == (False, {"app/b": ("", 8)})
+        assert (await world.root.lease_time_to_live(7)).TTL == -1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("obstacle", ["permission", "size"])
+async def test_an_export_marks_a_lease_whose_keys_cannot_be_listed(autojump_clock, monkeypatch, obstacle):
+    async with open_world() as world:
+        for key, lease in (("a/1", 7), ("a/2", 8)):
+            await world.root.put(key, "", lease=await world.root.lease_grant(600, lease_id=lease))
+        await world.root.put("b", "", lease=7)
+        if obstacle == "permission":
+            await log_in_for_prefix(world, "read")
+        else:
+            monkeypatch.setattr("trioetcd.node.service.lease.KEYS_LISTED_MAX", 1)
+        lines = [*map(json.loads, (await world.succeed("export --prefix a/")).splitlines())]
+        assert [one.get("key") or one.get("has_lock") for one in lines] == [True, "a/1", None, "a/2"]
+
+
+@pytest.mark.slow
+async def test_an_import_does_not_fail_for_a_registration_that_is_already_there(autojump_clock):
+    async with open_world() as world:
+        await world.root.put("a/7", "10.0.0.1", lease=await world.root.lease_grant(600, lease_id=7))
+        text = await world.succeed("export")
+        result = await world.run("import", text)
+        assert (result.exit_code, "1 key already existed" in result.stderr) == (0, True)
+        for value, lease in (("10.0.0.2", 7), ("10.0.0.1", 0)):
+            await world.root.put("a/7", value, lease=lease)
+            assert (await world.run("import", text)).stderr.endswith("--keep-registrations\n")
+        await log_in_for_prefix(world, "write")
+        assert (await world.run("import", text)).stderr.endswith("--keep-registrations\n")
+
+
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize("flags", ["", "--keep-ended-leases"])
+async def test_an_export_does_not_offer_to_make_a_registration_or_a_lock_permanent(autojump_clock, flags):
+    async with open_world() as world:
+        await world.root.lease_grant(600, lease_id=7)
+        await world.root.txn(success=[put_op("lock/7", "", lease=7), put_op("service/7", "10.0.0.1", lease=7)])
+        await world.root.lease_revoke(7)
+        result = await world.run(f"export --rev 2 {flags}")
+        assert (result.exit_code, result.stdout) == (0, "")
+        assert result.stderr.endswith(
+            "program:\n  'lock/7'\n"
+            "skipped 1 key named like the key of an election or a service's registration:\n  'service/7'\n"
+        )
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """The JSON lines format of `export` and `import`.
 
 {"lease": "694d5765fc71500b", "ttl": 60}                     lease IDs are hexadecimal, as in etcdctl
+{"lease": "694d5765fc71500c", "ttl": 60, "has_lock": true}   it may hold a lock outside the exported prefix
 {"key": "a", "value": "b", "lease": "694d5765fc71500b"}
 {"key_base64": "/w==", "value_base64": "AA=="}               for data that is not valid UTF-8
 """
@@ -20,7 +21,7 @@ ACCEPTED_FORMATS: Final = (
     "expected the output of `export` or of `etcdctl get --prefix -w json`, or a YAML or JSON mapping with --format map"
 )
 _KEY_FIELDS: Final = frozenset(("key", "key_base64", "value", "value_base64", "lease"))
-_LEASE_FIELDS: Final = frozenset(("lease", "ttl"))
+_LEASE_FIELDS: Final = frozenset(("lease", "ttl", "has_lock"))
 
 
 class LineError(Exception):
@@ -32,6 +33,7 @@ class LeaseLine(NamedTuple):
 
     id: int
     ttl: int
+    has_lock: bool = False
 
 
 class KeyLine(NamedTuple):
@@ -42,8 +44,9 @@ class KeyLine(NamedTuple):
     lease: int
 
 
-def lease_line(lease_id: int, ttl: int) -> str:
-    return json.dumps({"lease": lease_text(lease_id), "ttl": ttl})
+def lease_line(lease: LeaseLine) -> str:
+    mark = {"has_lock": True} if lease.has_lock else {}
+    return json.dumps({"lease": lease_text(lease.id), "ttl": lease.ttl, **mark})
 
 
 def key_line(pair: m.KeyValue) -> str:
@@ -80,7 +83,9 @@ def read_line(text: str) -> LeaseLine | KeyLine:
         return KeyLine(key, _bytes_of(fields, "value"), lease)
     if not lease:
         raise LineError("a lease needs a nonzero ID")
-    return LeaseLine(lease, _ttl(fields["ttl"]))
+    if not isinstance(has_lock := fields.get("has_lock", False), bool):
+        raise LineError("'has_lock' must be true or false")
+    return LeaseLine(lease, _ttl(fields["ttl"]), has_lock)
 
 
 def _ttl(given: Any) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import compress
 from typing import Final
 
@@ -15,7 +15,17 @@ from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine
 from trioetcd.cli.ctl.key_reports import Tally, quote_key, require_no_registrations
 from trioetcd.cli.process.interrupts import raise_if_interrupted
-from trioetcd.client import Client, LeaseNotFound, RequestTooLarge, create_revision_of, put_op, txn_op, value_of
+from trioetcd.client import (
+    Client,
+    LeaseNotFound,
+    PermissionDenied,
+    RequestTooLarge,
+    create_revision_of,
+    lease_of,
+    put_op,
+    txn_op,
+    value_of,
+)
 from trioetcd.client.batches import (
     grant_missing,
     granted_ttls,
@@ -58,7 +68,10 @@ class KeyWriter:
 
     def survey(self, line: LeaseLine | KeyLine) -> None:
         """Call this for every line before `write` gets the first lease. A later line may forbid granting it."""
-        if isinstance(line, KeyLine) and (is_lock if self._keeps_registrations else is_place)(*line):
+        if isinstance(line, LeaseLine):
+            if line.has_lock:
+                self._locking.add(line.id)
+        elif (is_lock if self._keeps_registrations else is_place)(*line):
             self._locking.add(line.lease)
             if not is_lock(*line):
                 self._undecided.add(line.lease)
@@ -123,15 +136,23 @@ class KeyWriter:
         return bool(ended)
 
     async def _drop_doubtful(self) -> None:
-        doubtful = [line.key for line in self._batch.values() if not self._keeps_registrations and is_place(*line)]
-        for key in doubtful:
-            del self._batch[key]
-        if self._only_missing:  # nothing is lost if the service has registered again
-            missing = await keys_where(self._client, [create_revision_of(key) == 0 for key in doubtful])
-            self._tally.kept += len(doubtful) - len(missing)
-            doubtful = missing
-        for key in doubtful:
-            self._tally.doubtful.add(key)
+        doubtful = [line for line in self._batch.values() if not self._keeps_registrations and is_place(*line)]
+        present = await self._find_present(doubtful)
+        self._tally.kept += len(present)
+        for line in doubtful:
+            del self._batch[line.key]
+            if line.key not in present:
+                self._tally.doubtful.add(line.key)
+
+    async def _find_present(self, lines: Sequence[KeyLine]) -> set[bytes]:
+        """Return the keys that a write would not change, so that skipping them loses nothing."""
+        if self._only_missing:
+            return {*await keys_where(self._client, [create_revision_of(line.key) != 0 for line in lines])}
+        with suppress(PermissionDenied):  # a plain import needs only permission to write
+            same_value = await keys_where(self._client, [value_of(line.key) == line.value for line in lines])
+            same_lease = await keys_where(self._client, [lease_of(line.key) == line.lease for line in lines])
+            return {*same_value} & {*same_lease}
+        return set()
 
     async def _grant(self, leases: AbstractSet[int]) -> None:
         ttls = {one: self._ttls[one] for one in leases if one in self._ttls}
