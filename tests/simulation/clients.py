@@ -22,8 +22,8 @@ from trioetcd.client.client import open_channel
 from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.client.transport.channel import Channel
 from trioetcd.client.transport.methods import METHODS
+from trioetcd.frontend.keep_alive_call import retry_pause_seconds
 from trioetcd.node.consensus.proposals import DROPPED
-from trioetcd.node.methods import retry_pause_seconds
 from trioetcd.node.service.kv import CATCH_UP_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember

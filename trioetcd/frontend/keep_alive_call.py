@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import Final, cast
 
@@ -19,7 +20,7 @@ import trio
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.api.messages import LeaseKeepAliveRequest
 from trioetcd.node.calls import CallContext
-from trioetcd.node.methods import Batched, Blocked, InlineSender, retry_pause_seconds
+from trioetcd.node.methods import Batched, Blocked, InlineSender
 from trioetcd.scheduling.waiters import Signal
 
 _REQUESTS_AHEAD_MAX: Final = 16_384
@@ -27,12 +28,24 @@ _REQUESTS_AHEAD_MAX: Final = 16_384
 _REPEATS_MAX: Final = 16_384
 """Beyond this many repeats, those of one blocked lease share a response. Go's client repeats twice per second, so
 pausing would soon stop the renewals of its other leases."""
+_RETRY_SECONDS_MIN: Final = 0.01
+_RETRY_SECONDS_MAX: Final = 0.25
 _RETRY_SECONDS_PER_LEASE: Final = 30e-6  # several times the CPU time of a retry
 
 BATCHED_PER_ITERATION: Final = 256
 """Keep-alive messages received or sent per stream and event loop iteration. They take a few milliseconds."""
 
 _TIMEOUT: Final = ApiError.of(ErrorKind.TIMEOUT)
+
+
+def retry_pause_seconds(waited_seconds: float) -> float:
+    """Return a pause that doubles, because a healthy disk takes milliseconds and a stalled one many seconds."""
+    return min(max(waited_seconds, _RETRY_SECONDS_MIN), _RETRY_SECONDS_MAX)
+
+
+def renew_once(method: Batched, request: object, context: CallContext) -> Awaitable[object]:
+    """Serve a stream that consists of one request, and return its response."""
+    return KeepAliveCall(method, context).serve_only(cast("LeaseKeepAliveRequest", request))
 
 
 @dataclass(slots=True)
@@ -74,6 +87,13 @@ class KeepAliveCall:
         while (response := await self._take()) is not None and sender.send_nowait(response):
             continue
         return response
+
+    async def serve_only(self, request: LeaseKeepAliveRequest) -> object:
+        self._requests.append(request)
+        await self._serve()
+        while not self._responses:
+            await self._serve_beside_blocked()
+        return self._responses.popleft()
 
     async def _take(self) -> object | None:
         # With nothing queued, the wait below is the checkpoint.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.harness.methods import method_of
 from trioetcd.api import messages as m
 from trioetcd.api.services import RPCS
 from trioetcd.node.calls import CallContext
@@ -16,7 +17,7 @@ async def ask(
     member: MemoryMember, request: object, token: str | None = None, *, context: CallContext | None = None
 ) -> Any:
     """Return the response to a request, or raise `ApiError`."""
-    method = member.services.method(_BY_REQUEST[type(request)])
+    method = method_of(member.services, _BY_REQUEST[type(request)])
     assert method is not None
     return await method(request, context or CallContext(token=token))
 

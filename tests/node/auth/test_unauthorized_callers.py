@@ -9,6 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.harness.methods import method_of
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -88,7 +89,7 @@ def low_limits(monkeypatch):
 
 async def call(member, rpc, request, context):
     """Return the response without its header, whose revision is public. Runs inline if a front end would."""
-    method, steps = member.services.method(rpc), member.services.two_steps(rpc)
+    method, steps = method_of(member.services, rpc), member.services.two_steps(rpc)
     if rpc.name == "Watch":
         async with method(context) as session:
             session.handle(m.WatchRequest(create_request=request.create_request or m.WatchCreateRequest()))

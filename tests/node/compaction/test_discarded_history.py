@@ -165,7 +165,8 @@ async def test_an_operators_compaction_succeeds_although_the_members_own_came_fi
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
         client = cluster.client.at(cluster.members[place].client_url)
         await rewrite(client, 101)
-        assert (revision := compacted(cluster)) > 0
+        revision = compacted(cluster)
+        assert revision > 0
         for overtaken in (revision, revision - 1):
             assert (await client.compact(overtaken, physical=True)).header.revision > revision
         await client.compact(revision + 1)

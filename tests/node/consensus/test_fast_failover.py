@@ -13,6 +13,7 @@ from structlog.testing import LogCapture
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from trioetcd.api import messages as m
+from trioetcd.frontend.keep_alive_call import renew_once
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.consensus.fast_failover import JITTER_HEARTBEATS, FastFailover
 from trioetcd.node.leadership import Leadership
@@ -292,7 +293,7 @@ async def test_a_lease_does_not_expire_early_after_a_fast_failover(autojump_cloc
         await leader.services.lease.lease_grant(m.LeaseGrantRequest(ID=7, TTL=4), ANYONE)
         await leader.services.kv.put(m.PutRequest(key=b"key", lease=7), ANYONE)
         await trio.sleep(3)
-        answer = await leader.services.lease.lease_keep_alive(m.LeaseKeepAliveRequest(ID=7), ANYONE)
+        answer = await renew_once(leader.services.lease.lease_keep_alive, m.LeaseKeepAliveRequest(ID=7), ANYONE)
         kept_at = trio.current_time()
         assert answer.TTL == 4
         await leader.kill()

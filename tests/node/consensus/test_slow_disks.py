@@ -7,6 +7,7 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError
+from trioetcd.frontend.keep_alive_call import renew_once
 from trioetcd.node.calls import ANYONE
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -20,7 +21,7 @@ async def get(member, **options):
 
 
 async def renew(member, lease):
-    response = await member.services.lease.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)
+    response = await renew_once(member.services.lease.lease_keep_alive, m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)
     assert response.TTL == lease.TTL, "the keep-alive did not return the granted TTL, so the lease probably expired"
 
 

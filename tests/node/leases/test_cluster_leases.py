@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
+from trioetcd.frontend.keep_alive_call import renew_once
 from trioetcd.node.calls import ANYONE
 from trioetcd.scheduling.fairness.flows import current_flow
 from trioetcd.storage.internal_ops import LeaseExpired, LeasesRemaining
@@ -28,7 +29,7 @@ async def grant(member: MemoryMember, lease_id: int, ttl: int) -> None:
 
 
 async def keep_alive(member: MemoryMember, lease_id: int) -> int:
-    return (await member.services.lease.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease_id), ANYONE)).TTL
+    return (await renew_once(member.services.lease.lease_keep_alive, m.LeaseKeepAliveRequest(ID=lease_id), ANYONE)).TTL
 
 
 async def time_to_live(member: MemoryMember, lease_id: int) -> m.LeaseTimeToLiveResponse:

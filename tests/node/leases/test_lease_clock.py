@@ -7,6 +7,7 @@ import trio
 
 from tests.node.lagging import slow_down_applier
 from trioetcd.api import messages as m
+from trioetcd.frontend.keep_alive_call import renew_once
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.leases.clock import LeaseClock
 from trioetcd.testing.cluster import MemoryCluster
@@ -24,7 +25,7 @@ async def test_a_pause_of_a_sole_member_expires_no_lease_and_keeps_none_forever(
         service = member.services.lease
 
         async def renew(lease):
-            return (await service.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)).TTL
+            return (await renew_once(service.lease_keep_alive, m.LeaseKeepAliveRequest(ID=lease.ID), ANYONE)).TTL
 
         first, later, abandoned = [await service.lease_grant(m.LeaseGrantRequest(TTL=TTL), ANYONE) for _ in range(3)]
         await trio.sleep(TTL / 3)
@@ -60,7 +61,11 @@ async def test_a_new_leader_starts_the_timers_only_once_it_has_applied_its_log(a
             await former.client.put("key", "value")
         former.parts.driver.transfer_leadership(successor.id)
         await cluster.wait_for(lambda: successor.is_leader, "the transfer")
+        while successor.parts.lessor.term is None:  # for about 6 s, during which it already renews leases
+            assert (await renew_once(keep_alive, m.LeaseKeepAliveRequest(ID=renewed.ID), ANYONE)).TTL == 2
+            await trio.sleep(0.5)
+        assert successor.parts.machine.leases.find(abandoned.ID) is not None
         for _ in range(8):
-            assert (await keep_alive(m.LeaseKeepAliveRequest(ID=renewed.ID), ANYONE)).TTL == 2
+            assert (await renew_once(keep_alive, m.LeaseKeepAliveRequest(ID=renewed.ID), ANYONE)).TTL == 2
             await trio.sleep(0.5)
         assert successor.parts.machine.leases.find(abandoned.ID) is None

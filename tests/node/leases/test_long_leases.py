@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
+from trioetcd.frontend.keep_alive_call import renew_once
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.leases import checkpoints
 from trioetcd.scheduling.waiters import Parked
@@ -29,7 +30,7 @@ async def grant(member: MemoryMember, ttl: int, lease_id: int = 7) -> None:
 
 
 async def keep_alive(member: MemoryMember) -> int:
-    return (await member.services.lease.lease_keep_alive(m.LeaseKeepAliveRequest(ID=7), ANYONE)).TTL
+    return (await renew_once(member.services.lease.lease_keep_alive, m.LeaseKeepAliveRequest(ID=7), ANYONE)).TTL
 
 
 async def remaining(cluster: MemoryCluster) -> int:
@@ -241,7 +242,7 @@ async def test_one_entry_expires_only_a_slice_of_keys(autojump_clock: MockClock,
             await grant(member, 5, lease_id)
             await cluster.client.put(b"%0*d" % (key_bytes, lease_id), "", lease=lease_id)
         for lease_id in range(1, 25):
-            await member.services.lease.lease_keep_alive(m.LeaseKeepAliveRequest(ID=lease_id), ANYONE)
+            await renew_once(member.services.lease.lease_keep_alive, m.LeaseKeepAliveRequest(ID=lease_id), ANYONE)
         before = member.parts.machine.applied.index
         await trio.sleep(7)
         assert member.parts.machine.store.index.live_count == 0

@@ -11,6 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.harness.methods import method_of
 from tests.node.auth.auth_calls import ask, log_in, set_up
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -71,7 +72,7 @@ async def member() -> AsyncIterator[MemoryMember]:
 
 async def refusal(member: MemoryMember, rpc: Rpc, token: str | None, refusals: tuple[str, ...] = REFUSALS) -> str:
     """Return the call's admission error, or an empty result if it is served or fails for another reason."""
-    method = member.services.method(rpc)
+    method = method_of(member.services, rpc)
     assert method is not None, rpc
     try:
         text = await _call(method, rpc, REQUESTS.get(rpc.name, rpc.request()), CallContext(token=token))

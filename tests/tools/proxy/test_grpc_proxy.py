@@ -21,6 +21,7 @@ import trustme
 from click.testing import CliRunner
 from trio.testing import MockClock
 
+from tests.harness.methods import method_of
 from tests.harness.servers import free_ports, lone_member, running
 from tests.harness.wire import Connection
 from tests.net.tls.authority import Authority
@@ -48,7 +49,7 @@ async def proxy(cluster: MemoryCluster, *, namespace: bytes = b"") -> AsyncItera
 
 
 async def ask(services: ProxyServices, name: str, request: object, context: CallContext = ANYONE) -> Any:
-    return await services.method(BY_NAME[name])(request, context)
+    return await method_of(services, BY_NAME[name])(request, context)
 
 
 async def put(services: ProxyServices, key: bytes, value: bytes = b"v") -> int:

@@ -19,6 +19,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client.blocks import background
 from trioetcd.client.errors import error_of
+from trioetcd.frontend.keep_alive_call import renew_once
 from trioetcd.node.calls import ANYONE
 from trioetcd.node.methods import Batched, Blocked
 from trioetcd.testing.cluster import MemoryCluster
@@ -165,7 +166,9 @@ async def test_each_renewal_gets_the_response_for_its_own_lease(
     async def renew(*leases):
         results = await keep_alives.serve([m.LeaseKeepAliveRequest(ID=one) for one in leases], ANYONE)
         retry = Batched.of(keep_alives.serve)
-        responses = [await retry(one.request, ANYONE) if isinstance(one, Blocked) else one for one in results]
+        responses = [
+            await renew_once(retry, one.request, ANYONE) if isinstance(one, Blocked) else one for one in results
+        ]
         assert [(one.ID, one.TTL) for one in responses] == [(one, one) for one in leases]
 
     upstream.responses_max = responses_per_stream

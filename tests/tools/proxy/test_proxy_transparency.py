@@ -18,6 +18,7 @@ from trioetcd.api.errors import ApiError
 from trioetcd.client import EtcdError
 from trioetcd.client.blocks import background
 from trioetcd.client.client import open_channel
+from trioetcd.frontend.keep_alive_call import renew_once
 from trioetcd.net.http11 import ClientConnection, Response
 from trioetcd.node.calls import CallContext
 from trioetcd.node.methods import Batched
@@ -476,7 +477,7 @@ async def test_a_keep_alive_times_out_at_a_member_that_responds_only_to_pings(
             upstream = Upstream(channel, open_http=dial, namespace=b"", random=Random(1))
             renew = Batched.of(KeepAlives(upstream=upstream, nursery=nursery).serve)
             with trio.fail_after(31), pytest.raises(ApiError, match="request timed out"):
-                await renew(m.LeaseKeepAliveRequest(1), CallContext())
+                await renew_once(renew, m.LeaseKeepAliveRequest(1), CallContext())
             await trio.sleep(15)
             assert not held
 
