@@ -18,6 +18,7 @@ from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.client import (
     Client,
     LeaseNotFound,
+    NoSpace,
     PermissionDenied,
     RequestTooLarge,
     create_revision_of,
@@ -39,10 +40,18 @@ from trioetcd.client.batches import (
 _OPS_MAX: Final = 100
 _BATCH_BYTES_MAX: Final = 500_000
 """The batch limits. By default, etcd accepts 128 operations and 1.5 MiB per transaction."""
+_SPACE_POLL_SECONDS: Final = 1.0
+_WAITING: Final = (
+    "the database is full; waiting for space. If this lasts, raise the members' quota. Do not interrupt this command: "
+    "after a compaction, it has the only copy of the remaining keys"
+)
 
 
 class KeyWriter:
-    """Skips the keys of locks and elections. With `skips_ended`, it also skips the keys of leases that do not exist."""
+    """Skips the keys of locks and elections. With `skips_ended`, it also skips the keys of leases that do not exist.
+
+    `waits_for_space` is for lines that could not be read again after the compaction that ends a NOSPACE alarm.
+    """
 
     def __init__(
         self,
@@ -52,12 +61,14 @@ class KeyWriter:
         only_missing: bool = False,
         keeps_registrations: bool = False,
         skips_ended: bool = False,
+        waits_for_space: bool = False,
     ) -> None:
         self._client = client
         self._tally = tally or Tally("imported")
         self._only_missing = only_missing
         self._keeps_registrations = keeps_registrations
         self._skips_ended = skips_ended
+        self._waits_for_space = waits_for_space
         self._locking: set[int] = set()  # the leases of skipped keys
         self._undecided: set[int] = set()  # those that --keep-registrations may grant; a substitute would strand keys
         self._ttls: dict[int, int] = {}
@@ -171,7 +182,7 @@ class KeyWriter:
                     await self._client.txn(success=ops)
             written.update(_put_in(op).key for op in ops)
 
-        may_grant = True
+        may_grant, has_waited = True, False
         while ops := [self._op_for(line) for line in self._batch.values() if line.key not in written]:
             try:
                 await write_in_parts(put, ops)
@@ -183,6 +194,13 @@ class KeyWriter:
                     raise
                 may_grant = False
                 await self._grant(leases)
+            except NoSpace:
+                if not self._waits_for_space:
+                    raise
+                if not has_waited:
+                    self._tally.warn(_WAITING)
+                has_waited = True
+                await trio.sleep(_SPACE_POLL_SECONDS)
         return written
 
     def _op_for(self, line: KeyLine) -> m.RequestOp:

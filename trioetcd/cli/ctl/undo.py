@@ -30,14 +30,22 @@ async def undo(call: Invocation, revision: int, prefix: str, *, keep_registratio
     leaves none, or if one may be a service's registration, the exit status is 1.
 
     The command first reads all deleted keys and values into memory, so that a compaction cannot interrupt it. It then
-    writes them in batches, not atomically. It works with the same versions of etcd as `history`.
+    writes them in batches, not atomically, and waits if the database is full. It works with the same versions of etcd
+    as `history`.
     """
     tally = Tally("put back", source="the deleted one")
     try:
         lines = await _deleted(call.client, os.fsencode(prefix), revision, tally.deleted_again)
     except PermissionDenied as error:
         raise Refusal(f"{error.message}: pass a --prefix under which this user may read and write all keys") from error
-    writer = KeyWriter(call.client, tally, only_missing=True, keeps_registrations=keep_registrations, skips_ended=True)
+    writer = KeyWriter(
+        call.client,
+        tally,
+        only_missing=True,
+        keeps_registrations=keep_registrations,
+        skips_ended=True,
+        waits_for_space=True,
+    )
     await writer.write(lines)
     if not (tally.count or tally.kept):
         raise Refusal("no key could be put back")
