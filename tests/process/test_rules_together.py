@@ -102,6 +102,18 @@ def test_undo_changes_nothing_after_an_automatic_compaction_of_its_deletion(tmp_
         assert client.get("k").header.revision == before
 
 
+def test_undo_puts_back_all_keys_although_its_own_writes_fill_the_quota(tmp_path: Path) -> None:
+    """The compaction that then makes space discards the deleted values, so the command cannot be repeated."""
+    member = lone_member("trioetcd", tmp_path, extra=[QUOTA])
+    with running(member), connect(member) as client:
+        for start in range(0, 1200, 100):
+            client.txn(success=[put_op(f"app/{number}", bytes(1000)) for number in range(start, start + 100)])
+        deletion = client.delete("app/", prefix=True).header.revision
+        undone = run("undo", deletion, f"--endpoints={member.client_url}")
+        assert undone.exit_code == 0, undone.output
+        assert len(contents(client, "app/")) == 1200
+
+
 def save_full_store(members: list[Server], snapshot: Path) -> int:
     """Fill the quota with history until the alarm is active, and return the revision of the saved snapshot."""
     usual = [one.command for one in members]
@@ -143,6 +155,17 @@ def test_a_restored_full_store_compacts_itself_and_keeps_its_keys(tmp_path: Path
         assert contents(client, "app/") == APP
         assert is_compacted(client, 2)
         assert not is_compacted(client, revision - 10)
+
+
+def test_a_full_store_compacts_itself_although_its_alarm_names_a_former_member(tmp_path: Path) -> None:
+    former, member = (lone_member("trioetcd", tmp_path / name, extra=[QUOTA]) for name in ("former", "new"))
+    save_full_store([former], snapshot := tmp_path / "full.snap")
+    with running(member):
+        pass
+    with restored([member], snapshot) as client:
+        client.get("k")
+        wait_until(lambda: accepts(client, "k"), "the alarm to end")  # a large value would raise the member's own alarm
+        assert contents(client, "app/") == APP
 
 
 def test_a_store_that_stays_full_is_restored_above_its_first_restore(tmp_path: Path) -> None:
