@@ -14,7 +14,7 @@ from tempfile import NamedTemporaryFile
 import trio
 
 from tests.node.faults import Faults
-from tests.node.lagging import end_holds
+from tests.node.lagging import end_pins
 from tests.simulation import watchers
 from tests.simulation.alarms import Alarms
 from tests.simulation.clients import TIMEOUT_SECONDS, Clients
@@ -124,7 +124,7 @@ class Operations(Faults):
                     nursery.start_soon(self.slow_engine, member, 0.8)
                 await trio.sleep(random.uniform(0, 0.15))
                 deaf[member] += 1
-                end_holds(self._cluster)
+                end_pins(self._cluster)
                 await trio.sleep(0.3)
                 deaf[member] -= 1
             await trio.sleep(random.uniform(0, 0.4))
