@@ -129,6 +129,24 @@ async def test_a_lease_that_ends_just_before_the_write_only_loses_its_own_keys(a
         assert await contents(world.root) == {"plain": ("v", 0)}
 
 
+async def test_undo_waits_for_space_across_a_restart_of_the_cluster(autojump_clock):
+    async with open_world() as world:
+        await world.root.put("k", "v")
+        revision = await delete_all(world.root)
+        await world.root.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, 1, m.AlarmType.NOSPACE))
+        async with world.running(f"undo {revision}") as job:
+            await trio.sleep(3)
+            await world.root.compact(revision)
+            await world.etcd.kill(0)
+            await trio.sleep(60)
+            await world.etcd.start(0)
+            await world.etcd.leader()
+            await world.root.call(m.AlarmRequest(m.AlarmAction.DEACTIVATE, 1, m.AlarmType.NOSPACE))
+            result = await job.wait()
+        assert (result.exit_code, result.stderr.count("waiting for space")) == (0, 1), result.output
+        assert await contents(world.root) == {"k": ("v", 0)}
+
+
 @pytest.mark.slow
 async def test_a_user_who_may_use_only_a_prefix_is_told_to_pass_it(autojump_clock):
     async with open_world() as world:

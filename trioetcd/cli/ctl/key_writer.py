@@ -17,6 +17,7 @@ from trioetcd.cli.ctl.key_reports import Tally, quote_key, require_no_registrati
 from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.client import (
     Client,
+    EtcdError,
     LeaseNotFound,
     NoSpace,
     PermissionDenied,
@@ -36,14 +37,15 @@ from trioetcd.client.batches import (
     send_nested,
     write_in_parts,
 )
+from trioetcd.client.transport.failures import is_final
 
 _OPS_MAX: Final = 100
 _BATCH_BYTES_MAX: Final = 500_000
 """The batch limits. By default, etcd accepts 128 operations and 1.5 MiB per transaction."""
 _SPACE_POLL_SECONDS: Final = 1.0
 _WAITING: Final = (
-    "the database is full; waiting for space. If this lasts, raise the members' quota. Do not interrupt this command: "
-    "after a compaction, it has the only copy of the remaining keys"
+    "the database is full; waiting for space. If this lasts, compact it or raise its quota, and disarm any alarm that "
+    "remains. Do not interrupt this command: after a compaction, it has the only copy of the remaining keys"
 )
 
 
@@ -69,6 +71,7 @@ class KeyWriter:
         self._keeps_registrations = keeps_registrations
         self._skips_ended = skips_ended
         self._waits_for_space = waits_for_space
+        self._was_full = False
         self._locking: set[int] = set()  # the leases of skipped keys
         self._undecided: set[int] = set()  # those that --keep-registrations may grant; a substitute would strand keys
         self._ttls: dict[int, int] = {}
@@ -115,6 +118,21 @@ class KeyWriter:
             await self._client.txn(failure=ops)
 
     async def _flush(self) -> None:
+        """Once the database has been full, an outage is retried too, because raising a quota takes a restart."""
+        while True:
+            try:
+                return await self._write_batch()
+            except EtcdError as error:
+                is_full = self._waits_for_space and isinstance(error, NoSpace)
+                if not (is_full or (self._was_full and not is_final(error))):
+                    raise
+                if not self._was_full:
+                    self._tally.warn(_WAITING)
+                self._was_full = True
+            await trio.sleep(_SPACE_POLL_SECONDS)
+
+    async def _write_batch(self) -> None:
+        """This can be repeated after a failed request, so it counts the keys after the last one."""
         raise_if_interrupted()
         tally, batch = self._tally, self._batch
         if self._skips_ended:
@@ -126,10 +144,10 @@ class KeyWriter:
         await self._grant({one for one in needed if one not in self._granted})
         written = await self._put_batch(needed)
         kept = [line for line in batch.values() if line.key not in written]
-        tally.add(len(written))
-        tally.kept += len(kept)
         for key in await keys_where(self._client, [value_of(line.key) != line.value for line in kept]):
             tally.different.add(key)
+        tally.add(len(written))
+        tally.kept += len(kept)
         for key, _, lease in batch.values():
             if self._granted.get(lease, lease) != lease and key in written:
                 tally.substituted.add(key)
@@ -182,7 +200,7 @@ class KeyWriter:
                     await self._client.txn(success=ops)
             written.update(_put_in(op).key for op in ops)
 
-        may_grant, has_waited = True, False
+        may_grant = True
         while ops := [self._op_for(line) for line in self._batch.values() if line.key not in written]:
             try:
                 await write_in_parts(put, ops)
@@ -194,13 +212,6 @@ class KeyWriter:
                     raise
                 may_grant = False
                 await self._grant(leases)
-            except NoSpace:
-                if not self._waits_for_space:
-                    raise
-                if not has_waited:
-                    self._tally.warn(_WAITING)
-                has_waited = True
-                await trio.sleep(_SPACE_POLL_SECONDS)
         return written
 
     def _op_for(self, line: KeyLine) -> m.RequestOp:
