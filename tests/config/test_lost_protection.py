@@ -91,6 +91,8 @@ def test_a_listener_that_would_need_no_certificate_stops_the_start(file, beside)
         (CLIENT + "  trusted-proxies: a\n  client_cert_file: c\n  comment: trusted-ca-file\n", ""),
         (PEER_URLS + "peer-transport-security: {auto-tls: true}\n", "ETCD_PEER_CLIENT_CERT_AUTH=true"),
         (CLIENT + PEER + "metrics-transport-security:\n" + CA + "client_transport_security: ''\n", ""),
+        (CLIENT + "socket_options:\n  reuse-port: true\n  reuse-port: true\n  <<:\n", ""),
+        (CLIENT + "socket_options: {reuse-port: !!bool 1}\nsocket_reuse_port: !!bool 1\n", ""),
         (None, "--client-cert-auth=true --peer-client-cert-auth=true"),
         (None, f"{CLIENT_FLAGS} --client-cert-auth=true --client-cert-allowed-hostname=app.example.org"),
         (None, f"{PEER_FLAGS} --peer-auto-tls=true --peer-client-cert-auth=true"),
