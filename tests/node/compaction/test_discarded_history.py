@@ -93,6 +93,30 @@ async def test_a_follower_with_a_smaller_storage_quota_compacts(autojump_clock):
         await rewrite(leader.client, 10)
 
 
+async def test_a_followers_passing_alarm_does_not_make_the_leader_compact(autojump_clock, monkeypatch):
+    async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
+        leader = await cluster.wait_leader()
+        for follower in cluster.others(leader):
+            await follower.stop()
+            follower.config = replace(follower.config, quota_backend_bytes=10 * QUOTA)
+            await follower.start()
+            await trio.sleep(2)
+        for number in range(91):
+            await leader.client.put(f"{number % 2}/{number}", bytes(10_000))
+        await trio.sleep(10)
+        await leader.client.delete("1/", prefix=True)
+        await trio.sleep(20)
+        with monkeypatch.context() as burst:
+            burst.setattr(memory_quota.MemoryQuota, "is_used_up", lambda quota: quota is follower.parts.memory_quota)
+            await leader.client.put("later", "")
+            await trio.sleep(2)
+            assert leader.is_leader
+            assert leader.parts.machine.alarms.no_space
+        await trio.sleep(12)
+        await leader.client.put("later", "")
+        assert compacted(cluster) < 0
+
+
 async def test_an_alarm_discards_nothing_below_85_percent(autojump_clock):
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         await rewrite(cluster.client, 84)
