@@ -65,7 +65,9 @@ async def add_user_although_retired(cluster: MemoryCluster, name: str) -> None:
 
 def replicated_state(machine: StateMachine) -> object:
     leases = {one.id: (one.ttl_seconds, list(machine.leases.keys_of(one))) for one in machine.leases.all.values()}
-    return machine.store.hash_kv(), leases, machine.auth.digest_items()
+    hashed = machine.store.hash_kv()
+    compacted = max(hashed.compact_revision, 1)  # a compaction at revision 1 removes nothing, so it is not copied
+    return (hashed.hash, hashed.revision, compacted), leases, machine.auth.digest_items()
 
 
 async def save_snapshot(client: Client, path: Path) -> Path:
