@@ -159,7 +159,7 @@ class _Partial:
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._fake, name, None)
-        return found if callable(found) else _Partial(found)
+        return found if callable(found) or isinstance(found, Batched) else _Partial(found)
 
 
 @dataclass
