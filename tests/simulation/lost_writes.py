@@ -127,7 +127,10 @@ class Run:
     async def _compact_like_a_script(self) -> None:
         kept, real = self._random.choice([1, 3, 10]), sorted({1, *self._states, *self._joints})
         target = next(one for one in real[-1 - kept :] if one not in self._joints)
-        if self._revision > kept and target > self._compacted:
+        if real[-1 - kept :][0] <= self._compacted < target:  # the compact revision has become a joint
+            with pytest.raises(Compacted):
+                await self._client.compact(self._revision - kept)
+        elif self._revision > kept and target > self._compacted:
             await self._client.compact(self._revision - kept)
             self._compacted = target
             self.reached["compaction across a gap" if target < self._revision - kept else "compaction"] += 1
