@@ -38,6 +38,9 @@ def run_seeds(run_seed: Callable[[int], Mapping[str, int] | None], description: 
             print(f"FAILED seed {seed}: {type(cause).__name__}: {cause}")
             traceback.print_exception(cause, limit=-8, file=sys.stdout, chain=False)
             return 1
+        except BaseException as error:  # such as a failed `pytest.raises`
+            error.add_note(f"in seed {seed}")
+            raise
         if time.process_time() >= arguments.seconds:
             break
     print(f"Seeds {arguments.seed} to {seed} passed in {time.process_time():.0f} CPU-seconds")

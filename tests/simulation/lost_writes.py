@@ -72,6 +72,7 @@ class Run:
         self._client = pair.source_client
         self._states: dict[int, Keys] = {2: {}}  # by revision, in ascending order
         self._lost: set[int] = set()  # includes the first and last revision of each gap
+        self._written: set[int] = set()  # the revisions of all writes, lost or not
         self._joints: set[int] = set()  # the unreadable revisions between two gaps
         self._compacted = 0
         self._copies: list[Copy] = []  # disks only since the last disaster, because a force would repeat revisions
@@ -113,6 +114,7 @@ class Run:
             assert response.header.revision not in self._lost, f"revision {response.header.revision} was used twice"
             assert response.header.revision == self._revision + 1
             self._states[response.header.revision] = keys
+            self._written.add(response.header.revision)
 
     async def _compact(self) -> None:
         revision = self._random.choice([*self._states, *sorted(self._lost)])
@@ -218,11 +220,7 @@ class Run:
         if self._has_standby_lost_writes or self._has_diverged:
             if self._replicator is not None:
                 await self._toggle_replicator()
-            with pytest.raises(Diverged, match="--discard-local-data"):
-                await self._pair.rejoin()
-            await self._pair.rejoin(may_discard=True)
-            self._has_diverged = False
-            self.reached["standby discarded"] += 1
+            await self._rejoin()
         elif self._revision - machine_of(self._pair.standby).store.revision >= GAP:
             self.reached["standby crossed a gap"] += 1
         if self._replicator is None:
@@ -231,6 +229,24 @@ class Run:
         for revision in self._lost:
             with pytest.raises(Compacted):
                 await self._pair.standby_client.get("k/", revision=revision, serializable=True)
+
+    async def _rejoin(self) -> None:
+        """A standby that has lost only a gap needs no confirmation if the same snapshot was restored again."""
+        last_write, refusal = machine_of(self._pair.standby).store.revision, None
+        while last_write > GAP and last_write not in self._written:
+            last_write -= GAP
+        try:
+            await self._pair.rejoin()
+        except Diverged as error:
+            refusal = str(error)
+        if refusal is None:
+            assert not self._has_diverged, "a standby that had diverged rejoined without confirmation"
+            assert last_write not in self._lost, f"the standby discarded revision {last_write} without confirmation"
+            return
+        assert "--discard-local-data" in refusal
+        await self._pair.rejoin(may_discard=True)
+        self._has_diverged = False
+        self.reached["standby discarded"] += 1
 
     # -- rules
 
