@@ -190,7 +190,8 @@ def test_the_files_work_with_etcd_etcdctl_curl_and_openssl(server: str, tmp_path
         files = "--cacert certs/ca.pem --cert certs/app.pem --key certs/app.key"
         assert page.run(f"ETCDCTL_ENDPOINTS={client} {etcdctl} {files} --command-timeout 60s put a b") == "OK\n"
         assert b"etcdserver" in fetch(f"{peer}/version", "m1")
-        assert fetch(f"{peer}/version", "app") == b""
+        refusal = b"" if server == "etcd" else b"the certificate is not admitted at the peer port"
+        assert fetch(f"{peer}/version", "app").partition(b":")[0] == refusal
         page.run(f"{openssl} verify -x509_strict -purpose sslserver -CAfile certs/ca.pem certs/m1.pem")
     finally:
         page.stop_all()
