@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -13,6 +14,8 @@ from trioetcd.client.errors import NoSpace
 from trioetcd.node.compaction import when_full
 from trioetcd.node.environment import ProcessMemory
 from trioetcd.node.space import memory_monitor, memory_quota
+from trioetcd.node.space.defragment import Defragmenter
+from trioetcd.node.space.quota import Quota
 from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.mvcc.compaction import Compaction
 from trioetcd.storage.mvcc.usage import measure_history
@@ -162,6 +165,26 @@ async def test_compacted_history_leaves_the_disk_before_a_restart_would_exceed_t
             loaded = run_to_completion(machine.scan(machine.engine)).keys
             assert loaded.footprint == machine.store.index.footprint
             assert machine.store.compaction.obsolete_index_bytes == 0
+
+
+@pytest.mark.slow
+async def test_a_restart_fits_although_the_alarm_and_the_defragmentation_are_late(autojump_clock, memory, monkeypatch):
+    """A slow follower applies the writes that others have admitted, on top of the compacted history on its own disk."""
+    monkeypatch.setattr(Defragmenter, "_reclaim", lambda _: trio.sleep_forever())
+    monkeypatch.setattr(Quota, "_raise_alarm", lambda _: trio.sleep_forever())
+    async with MemoryCluster(3) as cluster:
+        leader = await cluster.wait_leader()
+        memory[leader.name] = ProcessMemory(None, None)
+        through_leader, follower = SimpleNamespace(client=leader.client), cluster.others(leader)[0]
+        await fill(through_leader, history=80)
+        await leader.client.compact((await leader.client.get("k")).header.revision)
+        await fill(through_leader, live=60)
+        machine = follower.parts.machine
+        loaded = run_to_completion(machine.scan(machine.engine)).keys.footprint
+        assert loaded.live_bytes + loaded.history_bytes <= QUOTA
+        await follower.stop()
+        await follower.start()
+        assert (await follower.client.get("l", prefix=True, count_only=True)).count == 60
 
 
 @pytest.mark.slow
