@@ -167,11 +167,29 @@ async def test_compacted_history_leaves_the_disk_before_a_restart_would_exceed_t
             assert machine.store.compaction.obsolete_index_bytes == 0
 
 
+async def stall(_):
+    await trio.sleep_forever()
+
+
+@pytest.mark.slow
+async def test_obsolete_records_stay_while_a_large_deletion_keeps_the_write_buffer(autojump_clock, memory, monkeypatch):
+    monkeypatch.setattr(Defragmenter, "_reclaim", stall)
+    async with MemoryCluster(1) as cluster:
+        parts = cluster.members[0].parts
+        await fill(cluster, history=80)
+        await cluster.client.compact(parts.machine.store.revision, physical=True)
+        with monkeypatch.context() as deleting:
+            deleting.setattr(type(parts.machine), "is_behind", property(lambda _: True), raising=False)
+            assert not parts.memory_quota.make_room()
+        assert parts.machine.store.compaction.obsolete_index_bytes == 800_000
+        assert parts.memory_quota.make_room()
+
+
 @pytest.mark.slow
 async def test_a_restart_fits_although_the_alarm_and_the_defragmentation_are_late(autojump_clock, memory, monkeypatch):
     """A slow follower applies the writes that others have admitted, on top of the compacted history on its own disk."""
-    monkeypatch.setattr(Defragmenter, "_reclaim", lambda _: trio.sleep_forever())
-    monkeypatch.setattr(Quota, "_raise_alarm", lambda _: trio.sleep_forever())
+    monkeypatch.setattr(Defragmenter, "_reclaim", stall)
+    monkeypatch.setattr(Quota, "_raise_alarm", stall)
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
         memory[leader.name] = ProcessMemory(None, None)
