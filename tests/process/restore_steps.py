@@ -56,19 +56,22 @@ def restore(snapshot: Path, config: MemberConfig, on_pending: Callable[[], None]
     complete_restore(config, OsFileSystem(), null_logger())
 
 
+def _restore_and_exit(snapshot: Path, config: MemberConfig, steps: int) -> None:
+    def count_down() -> None:
+        if next(numbers) == steps:
+            os._exit(phases[-1].value)
+
+    numbers, phases = count(), [Phase.COMMAND]
+    with before_each_step(count_down):
+        restore(snapshot, config, lambda: phases.append(Phase.START))
+
+
 def restore_until_killed(snapshot: Path, config: MemberConfig, steps: int) -> Phase:
     """Restore in a child process that exits without any cleanup after that many steps, and return how far it got."""
-
-    def run() -> None:
-        def count_down() -> None:
-            if next(numbers) == steps:
-                os._exit(phases[-1].value)
-
-        numbers, phases = count(), [Phase.COMMAND]
-        with before_each_step(count_down):
-            restore(snapshot, config, lambda: phases.append(Phase.START))
-
-    child = multiprocessing.get_context("fork").Process(target=run)
+    # A fork of this process would wait forever for LevelDB's background thread, if this one has started it.
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload([__name__])
+    child = context.Process(target=_restore_and_exit, args=(snapshot, config, steps))
     child.start()
     child.join()
     return Phase(child.exitcode)
