@@ -164,7 +164,7 @@ def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, promethe
 
     peer_port = "curl -sS --cacert certs/ca.pem --cert certs/{0}.pem --key certs/{0}.key https://$HOST2:2380/version"
     assert "etcdserver" in reader.run(peer_port.format("$HOST1"))
-    assert reader.attempt(peer_port.format("app")).returncode != 0
+    assert reader.run(peer_port.format("app")).startswith("the certificate is not admitted at the peer port")
     assert "Permission denied" in reader.attempt("cat /etc/trioetcd/member.key").stderr
 
     reader.run("trioetcd cert renew --days 20\n" + next(block for block in blocks("TLS.md") if "$HOSTS" in block))
