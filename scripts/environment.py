@@ -34,19 +34,17 @@ _USES_LEVELDB = """
 #include <leveldb/db.h>
 int main() { leveldb::Options options; }
 """
-_OTHER_PYTHON = "Python 3.12 to 3.14 needs no compiler. To use it, add PYTHON=/path/to/python3.14 to the command."
+_OTHER_PYTHON = "Python 3.14 needs no compiler. To use it, add PYTHON=/path/to/python3.14 to the command."
 
 
 def has_wheel() -> bool:
-    """Return whether a LevelDB binding has a wheel for this interpreter. This mirrors the markers in pyproject.toml."""
-    if VERSION == "3.11":
-        return sysconfig.get_platform() == "linux-x86_64"
-    return VERSION in ("3.12", "3.13", "3.14") and not IS_FREE_THREADED
+    """Return whether a LevelDB binding has a wheel for this interpreter. This mirrors the marker in pyproject.toml."""
+    return VERSION == "3.14" and not IS_FREE_THREADED
 
 
 def has(need: str) -> bool:
     """Return whether this interpreter meets a need. `wheel` includes `venv`, which includes `version`."""
-    if sys.version_info < (3, 11):  # noqa: UP036 # the Makefile tries older interpreters too
+    if sys.version_info < (3, 14):  # noqa: UP036 # the Makefile tries older interpreters too
         return False
     return need == "version" or (find_spec("ensurepip") is not None and (need == "venv" or has_wheel()))
 

@@ -76,6 +76,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
+from inspect import markcoroutinefunction
 from random import Random
 from typing import Any, TypeVar, overload
 
@@ -197,7 +198,7 @@ def _class(module: str, name: str) -> Iterator[str]:
         start, returns, call = "async def", ast.unparse(node.returns), "await super()"
         if module == "aio" and not inspect.iscoroutinefunction(getattr(base, key)):
             start, returns, call = (
-                "@aio_runner.returns_coroutine\n    def",
+                "@markcoroutinefunction\n    def",
                 f"Coroutine[Any, Any, {returns}]",
                 "super()",
             )

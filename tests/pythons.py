@@ -15,7 +15,7 @@ from tests.harness import installs
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
 
-VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+VERSIONS = ("3.14", "3.15")
 """The supported versions. On 3.15, `make` builds the LevelDB binding, which needs a C++ compiler and the headers."""
 
 

@@ -12,7 +12,7 @@ jobs:
   check:
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm # Debian as root, where .ci/run can install programs and change the user
+      image: golang:1.27-bookworm # Debian as root, where .ci/run can install programs and change the user
       options: --privileged # some tests create network namespaces and mount small disks
     timeout-minutes: 90
     steps:
@@ -20,19 +20,19 @@ jobs:
         with:
           fetch-depth: 0 # the compatibility tests extract earlier releases from the history
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update && apt-get install --yes python3-venv
-      - uses: mamba-org/setup-micromamba@v3 # for Python 3.14, kube-apiserver, SeaweedFS and age
+      - uses: mamba-org/setup-micromamba@v3 # for Python, kube-apiserver, SeaweedFS and age
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: bash .ci/run
+      - run: micromamba create --yes --prefix /opt/python -c conda-forge "python=$(cat .python-version)"
+      - run: PATH="$PATH:/opt/python/bin" bash .ci/run
 
   test:
     runs-on: ubuntu-latest
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7

@@ -77,7 +77,7 @@ def is_healthy(settings: dict[str, str]) -> bool | None:
     except (ConnectionRefusedError, TimeoutError) as error:  # a starting or busy member has no CPU to spare
         sys.stdout.write(f"{error}\n")
         return False
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return statuses == {b"200"} if statuses <= {b"200", b"503"} else None
 

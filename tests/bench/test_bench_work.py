@@ -27,7 +27,7 @@ RISE_MAX = 1.03
 def is_pinned() -> bool:
     pins = dict(re.findall(r"^(\S+)==(\S+)", (REPOSITORY / "constraints.txt").read_text(), re.MULTILINE))
     libraries = ("trio", "outcome", "hpack", "h11", "pyOpenSSL", "cryptography", "sortedcontainers")
-    is_interpreter = (sys.implementation.name, sys.platform, sys.version_info[:2]) == ("cpython", "linux", (3, 11))
+    is_interpreter = (sys.implementation.name, sys.platform, sys.version_info[:2]) == ("cpython", "linux", (3, 14))
     return is_interpreter and all(version(name) == pins[name] for name in libraries)
 
 

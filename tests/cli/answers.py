@@ -164,7 +164,7 @@ def disturb_everywhere(name, wire, kind):
     errors = [one.error for one in outcomes if one.error is not None]
     undisturbed = outcomes[-1].footprint
     for number, one in enumerate(outcomes):
-        if ROWS[name].writes_once and any(map(gt, one.footprint, undisturbed)):
+        if ROWS[name].writes_once and any(map(gt, one.footprint, undisturbed, strict=True)):
             errors.append(AssertionError(f"request {number}, {one.struck}, left {one.footprint}, not {undisturbed}"))
     return len(outcomes) - 1, errors
 

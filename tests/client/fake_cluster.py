@@ -134,7 +134,7 @@ class FakeCluster:
                     await connection.respond(200, JSON, b"{}")
                 else:
                     await self._handler(Call(member, connection, request))
-        except (trio.BrokenResourceError, trio.ClosedResourceError, ClientGone):
+        except trio.BrokenResourceError, trio.ClosedResourceError, ClientGone:
             pass  # the client or the test closed the connection
         except NotHttp:
             await stream.send_all(b"HTTP/1.1 505 HTTP Version Not Supported\r\nConnection: close\r\n\r\n")

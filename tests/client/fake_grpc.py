@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 import trio
@@ -116,10 +117,8 @@ class GrpcServer:
                 await self.stream.send_all(self.http.take_output())
 
     async def run(self) -> None:
-        try:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the client or the test closed it
             await self._run()
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the client or the test closed the connection
 
     def _start(self, call: GrpcCall, nursery: trio.Nursery) -> None:
         if not call.is_started:

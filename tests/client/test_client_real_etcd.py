@@ -154,7 +154,7 @@ async def until_it_is_done(write: Callable[[], Awaitable[object]]) -> None:
     while True:
         try:
             await write()
-        except (etcd.Unavailable, etcd.DeadlineExceeded):
+        except etcd.Unavailable, etcd.DeadlineExceeded:
             await trio.sleep(0.05)
         else:
             return
@@ -175,7 +175,7 @@ async def serve_for_a_moment(random: Random, ports: list[int], stream: trio.Sock
             both.cancel_scope.cancel()
     except* OSError:
         pass  # the member is down
-    except* (trio.BrokenResourceError, trio.ClosedResourceError):
+    except* trio.BrokenResourceError, trio.ClosedResourceError:
         pass  # one side closed the connection
 
 

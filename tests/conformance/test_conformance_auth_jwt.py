@@ -37,7 +37,8 @@ SETUP = case(
 
 
 def signed(method: str = "HS256", secret: bytes | None = SECRET, **claims: Any) -> dict[str, str]:
-    return {"Authorization": jwt.PyJWS().encode(json_text.dumps(claims), secret, method)}
+    key = None if method == "none" else jwt.Key.load(secret, method)
+    return {"Authorization": jwt.PyJWS().encode(json_text.dumps(claims), key, method)}
 
 
 def made(name: str = "alice", revision: float = REVISION, **claims: Any) -> dict[str, str]:

@@ -7,7 +7,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import trio
 from trio.testing import MockClock
@@ -25,8 +25,6 @@ from trioetcd.testing.member import MemoryMember
 from trioetcd.testing.simulation import seeded_scheduler
 from trioetcd.util.error_groups import leaves
 
-T = TypeVar("T")
-
 KEYS = {b"key%02d" % number: b"new" for number in range(12)}
 SETTINGS = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "wal_segment_bytes": 64 << 10}
 
@@ -36,7 +34,7 @@ class State(NamedTuple):
     member_count: int = 1
 
 
-def simulate(scenario: Callable[[], Awaitable[T]]) -> T:
+def simulate[T](scenario: Callable[[], Awaitable[T]]) -> T:
     """The runs of an enumeration need the same order of tasks, or a position would not always mean the same query."""
     with seeded_scheduler(0):
         return trio.run(scenario, clock=MockClock(autojump_threshold=0))

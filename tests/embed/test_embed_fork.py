@@ -1,4 +1,4 @@
-"""A host program that forks, as `multiprocessing` does by default before Python 3.14."""
+"""A host program that forks, as Gunicorn and Celery do."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from trioetcd.scheduling.fairness.flows import OWN
 async def test_the_number_of_large_requests_decoded_concurrently_is_limited() -> None:
     running, seen = set[int](), list[int]()
 
-    def steps(number: int) -> Generator[None, None, None]:
+    def steps(number: int) -> Generator[None]:
         running.add(number)
         for _ in range(5):
             seen.append(len(running))

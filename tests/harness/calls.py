@@ -6,11 +6,9 @@ import contextlib
 import json
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.harness.servers import Server, ServerError, http_connection
-
-T = TypeVar("T")
 
 
 def call(server: Server, path: str, body: dict[str, Any], *, seconds_max: float = 5.0) -> dict[str, Any]:
@@ -53,7 +51,7 @@ def make_leader(target: Server, servers: Sequence[Server]) -> None:
         call(leader, "/v3/maintenance/transfer-leadership", request, seconds_max=30)
 
 
-def wait_for(poll: Callable[[], T | None], what: str, *, seconds_max: float, every: float = 0.005) -> T:
+def wait_for[T](poll: Callable[[], T | None], what: str, *, seconds_max: float, every: float = 0.005) -> T:
     """Return the first result of `poll` that is not None. Raises `ServerError` on timeout."""
     deadline = time.monotonic() + seconds_max
     while (result := poll()) is None:

@@ -36,7 +36,7 @@ def assert_no_cycles(is_wanted: Callable[[object], bool]) -> None:
 
 
 def _generators_keep_their_callers() -> bool:
-    """Detect CPython's bug gh-100964, which affects 3.12 and the early releases of 3.13 and 3.14.
+    """Detect CPython's bug gh-100964, which affects the early releases of 3.14.
 
     With it, any `@contextmanager` that catches an exception leaves a cycle, even Trio's `fail_after`. Such a cycle is
     as young as its exception, so it does not have to wait for a full collection.

@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.harness.programs import cache_folder
 from tests.harness.tiers import require, require_full_run
 
-PYTHON_ETCD3 = ("etcd3==0.12.0", "tenacity==9.2.1")
+PYTHON_ETCD3 = ("etcd3==0.12.0", "tenacity==9.3.0")
 NODE_ETCD3 = ("etcd3@1.1.2", "@grpc/grpc-js@1.14.7")
 CONDA_PACKAGES = {
     "age": "age=1.3.1",

@@ -111,7 +111,7 @@ def s3_server(folder: Path, certificates: Certificates | Secured | None = None) 
             raise ServerError(f"SeaweedFS exited:\n{(folder / 'weed.log').read_text()[-3000:]}")
         try:
             client.put("ready", b"yes")  # an administrator's first write creates the bucket
-        except (BaseError, FileNotFoundError):
+        except BaseError, FileNotFoundError:
             return None
         return True
 

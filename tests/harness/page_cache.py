@@ -13,7 +13,6 @@ import sys
 from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeAlias
 
 import trio
 
@@ -25,7 +24,7 @@ from trioetcd.production.environment import production_environment
 from trioetcd.storage.disk.filesystem import File, OsFileSystem
 
 SYNCED = struct.Struct("<QQ")  # The synced position in LevelDB's log; see trioetcd/storage/engine/leveldb_log.py.
-Write: TypeAlias = tuple[int, bytes]
+type Write = tuple[int, bytes]
 
 
 class WriteBackFileSystem(OsFileSystem):

@@ -7,9 +7,6 @@ import argparse
 import os
 from collections.abc import Callable, Iterable, Iterator
 from random import Random
-from typing import TypeVar
-
-Case = TypeVar("Case")
 
 DIFFERS = "Differs,"
 """Starts the line for a case that has passed with another outcome than the recorded one."""
@@ -25,7 +22,7 @@ def cpu_seconds() -> float:
     return sum(os.times()[:4])
 
 
-def sampled(
+def sampled[Case](
     cases: Iterable[Case], arguments: argparse.Namespace, clock: Callable[[], float] = cpu_seconds
 ) -> Iterator[Case]:
     """Yield all cases in order, or the sample that the options select. A case that has begun is never cut short."""

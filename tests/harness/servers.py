@@ -227,7 +227,7 @@ def healthy(address: tuple[str, int], *, tls: ssl.SSLContext | None = None) -> b
     try:
         connection.request("GET", "/health")
         return connection.getresponse().status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     finally:
         connection.close()

@@ -13,8 +13,8 @@ import unittest
 QUICK_VARIABLE = "TRIOETCDTEST_QUICK"
 """Set by `pytest --quick`. An environment variable also reaches benchmarks that a test runs as subprocesses."""
 DEFERRED = "runs in `make test-all`"
-NOT_PINNED = "counts apply only to CPython 3.11 on Linux, with the versions in constraints.txt"
-EXPECTED_SKIPS = (DEFERRED, NOT_PINNED, "the matrix runs on this Python directly", "this Python collects incrementally")
+NOT_PINNED = "counts apply only to CPython 3.14 on Linux, with the versions in constraints.txt"
+EXPECTED_SKIPS = (DEFERRED, NOT_PINNED, "this Python collects incrementally")
 """The only reasons for which a test may be skipped when the `CI` variable is set."""
 SKIPPED_EXIT_CODE = 77
 """A long run exits with this code if the machine cannot run it."""

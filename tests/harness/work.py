@@ -35,7 +35,7 @@ class Counts:
         code = frame.f_code
         _, counts, step = self._functions.get(id(code)) or self._add(code)
         counts[1] += 1
-        frame.f_trace = step  # Python 3.13 ignores the next line for a frame that has no tracer yet
+        frame.f_trace = step  # Python ignores the next line for a frame that has no tracer yet
         frame.f_trace_lines, frame.f_trace_opcodes = False, True
         return step
 
@@ -92,7 +92,6 @@ class Work(Counts):
 def counting() -> Iterator[Work]:
     """Count the work of this thread, in all of its tasks."""
     work, former = Work(), sys.gettrace()
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 reports no bytecodes unless some frame has asked first
     sys.settrace(work.trace)
     try:
         yield work

@@ -4,6 +4,7 @@ Each host has its own /etc, /opt, /home, /var/lib and /usr/local, and cannot rea
 reader is an unprivileged user. Python, pip, useradd, curl and Prometheus are real. The programs in `stand_ins` replace:
 
     ssh, scp    enter the other host's namespaces; nothing is encrypted or authenticated
+    python3     runs the supported Python, because this machine's distribution may have an older one
     sudo        changes to root, and resets the environment
     apt-get     does nothing for packages that the machine has, and unpacks Debian's Prometheus
     systemctl   runs a unit's command with its user, environment, state directory, readiness and restart delay; it
@@ -25,7 +26,7 @@ from pathlib import Path
 from tests.harness.namespaces import network_of, pod_network
 
 ADDRESSES = ("10.244.0.11", "10.244.0.12", "10.244.0.13", "10.244.0.14")
-PYTHON = "/usr/bin/python3"
+PYTHON_VERSION = "3.14"
 SHARED = Path("/run/shared")
 """Where every host sees the test's directory."""
 SECONDS_MAX = 400
@@ -34,6 +35,7 @@ _BOOT = """
 set -e
 mount -t tmpfs none /run
 mount --bind -o X-mount.mkdir "$1" /run/shared
+mount --bind -o X-mount.mkdir "$3" /run/python
 mkdir /run/etc /run/overlay /run/units
 mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/overlay /etc
 for directory in /opt /home ~root /var/lib /var/log /usr/local; do mount -t tmpfs -o mode=755 none $directory; done
@@ -98,14 +100,14 @@ class Session:
 
 
 @contextmanager
-def four_hosts(folder: Path) -> Iterator[Session]:
+def four_hosts(folder: Path, python_prefix: str) -> Iterator[Session]:
     """Start the hosts. Their services stop when the block ends, or when this process dies."""
     folder.chmod(0o755)
     shutil.copytree(Path(__file__).with_name("stand_ins"), folder / "stand_ins")
     with pod_network() as network, ExitStack() as stack:
         pids = []
         for address in ADDRESSES:
-            boot = ["sh", "-c", _BOOT, "sh", str(folder), address]
+            boot = ["sh", "-c", _BOOT, "sh", str(folder), address, python_prefix]
             command = [*network.attach(address), "unshare", "--mount", "--propagation=private", *boot]
             host = stack.enter_context(
                 subprocess.Popen(command, env={"PATH": _PATH}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

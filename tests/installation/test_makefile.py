@@ -93,9 +93,9 @@ def can_import(clone: Path, module: str) -> bool:
 @pytest.mark.parametrize(
     ("candidates", "expected"),
     [
-        ([(15, ""), (10, ""), (14, "ensurepip"), (13, ""), (12, "")], 3),
-        ([(10, ""), (14, "ensurepip"), (15, "")], 2),
-        ([(10, ""), (14, "ensurepip")], 1),
+        ([(15, ""), (13, ""), (14, "ensurepip"), (14, ""), (14, "curses")], 3),
+        ([(13, ""), (14, "ensurepip"), (15, "")], 2),
+        ([(13, ""), (14, "ensurepip")], 1),
     ],
     ids=["has a wheel", "can create an environment", "is recent enough"],
 )
@@ -107,7 +107,7 @@ def test_the_first_python_that_needs_the_least_is_chosen(clone: Path, tmp_path: 
 
 def test_an_existing_environment_keeps_its_python(clone: Path, tmp_path: Path) -> None:
     create_by_hand(clone)
-    output = make(clone, "--dry-run", "serve", f"PYTHONS={fake_python(tmp_path, 13)}")
+    output = make(clone, "--dry-run", "serve", f"PYTHONS={fake_python(tmp_path, 14)}")
     assert ".venv/bin/python scripts/environment.py .venv install" in output
 
 
@@ -115,8 +115,8 @@ def test_an_existing_environment_keeps_its_python(clone: Path, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("minor", "without", "compiler", "remedy"),
     [
-        (10, "", "true", "Python 3.11 or newer is required"),
-        (13, "ensurepip", "true", "sudo apt-get install python3.13-venv"),
+        (13, "", "true", "Python 3.14 or newer is required"),
+        (14, "ensurepip", "true", "sudo apt-get install python3.14-venv"),
         (15, "", "no-such-compiler", "sudo apt-get install g++ libleveldb-dev"),
         (15, "", "false", "sudo apt-get install g++ libleveldb-dev"),
     ],
@@ -130,7 +130,7 @@ def test_a_missing_prerequisite_is_named_before_anything_is_installed(
 
 
 def test_plyvel_is_built_once_and_only_if_it_has_no_wheel(clone: Path, tmp_path: Path) -> None:
-    make(clone, ".venv/ready-to-serve", f"PYTHON={fake_python(tmp_path, 13)}", "CXX=false")
+    make(clone, ".venv/ready-to-serve", f"PYTHON={fake_python(tmp_path, 14)}", "CXX=false")
     assert not can_import(clone, "plyvel")
     python = f"PYTHON={fake_python(tmp_path, 15)}"
     make(clone, ".venv/ready-to-serve", python, "CXX=true")
@@ -163,7 +163,7 @@ def test_an_environment_of_another_python_is_refused(clone: Path, tmp_path: Path
     if is_installed:
         other.write_text("#!/bin/sh\necho Python 3.12.1 in /opt\n")
         other.chmod(0o755)
-    python = f"PYTHON={fake_python(tmp_path, 13)}"
+    python = f"PYTHON={fake_python(tmp_path, 14)}"
     output = make(clone, "test", python, fails=True)
     assert ("uses Python 3.12.1 in /opt" if is_installed else "no longer installed") in output
     make(clone, "has-python", python, *re.findall(r"add (VENV=\S+)", output))
@@ -172,7 +172,7 @@ def test_an_environment_of_another_python_is_refused(clone: Path, tmp_path: Path
 
 
 def test_clean_removes_only_environments_that_make_created(clone: Path, tmp_path: Path) -> None:
-    make(clone, ".venv/3.13/ready", "VENV=.venv/3.13", f"PYTHON={fake_python(tmp_path, 13)}")
+    make(clone, ".venv/3.14/ready", "VENV=.venv/3.14", f"PYTHON={fake_python(tmp_path, 14)}")
     for name in (".venv/mine", "mine"):
         create_by_hand(clone, name)
         assert f"{name} is kept" in make(clone, "clean", f"VENV={name.partition('/')[0]}", fails=True)

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 REFUSED = {
     "darwin": (),
     "win32": (
-        *("serve ", "join ", "recover ", "check /", "standby init", "snapshot status", "snapshot restore"),
+        *("serve ", "join ", "recover ", "restore ", "check /", "standby init", "snapshot status", "snapshot restore"),
         *(f"utl {name}" for name in ("snapshot", "import", "export", "wal", "hashkv", "defrag", "migrate")),
         *("backup run", "backup restore", "backup verify backups --restore"),
     ),

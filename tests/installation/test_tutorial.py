@@ -13,11 +13,11 @@ import pytest
 import trio
 
 from tests.frontend.ui.browser import Identity, browsing, chromium
-from tests.harness.installs import prometheus_package
+from tests.harness.installs import prometheus_package, python
 from tests.harness.namespaces import require_namespaces
 from tests.harness.servers import REPOSITORY
-from tests.harness.tiers import Unavailable, require
-from tests.installation.hosts import ADDRESSES, PYTHON, SHARED, Session, four_hosts
+from tests.harness.tiers import require
+from tests.installation.hosts import ADDRESSES, PYTHON_VERSION, SHARED, Session, four_hosts
 from trioetcd import __version__
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -39,14 +39,18 @@ def downloads(tmp_path_factory: pytest.TempPathFactory) -> Path:
     require_namespaces()
     for program in ("curl", "useradd", "nsenter"):
         require(program)
-    probe = "import ensurepip, sys; assert sys.version_info >= (3, 11); print('%d.%d' % sys.version_info[:2])"
-    system = subprocess.run(["sh", "-c", f'{PYTHON} -c "{probe}"'], capture_output=True, text=True, check=False)
-    if system.returncode:
-        raise Unavailable(f"{PYTHON} must be 3.11 or newer and have Debian's python3-venv package")
     folder = tmp_path_factory.mktemp("downloads")
     build = ["uv", "--no-python-downloads", "build", "--quiet", "--sdist", "--python", sys.executable]
     subprocess.run([sys.executable, "-m", *build, "--out-dir", folder, REPOSITORY], check=True)
-    pip = ["pip", "--python", PYTHON, "download", "--quiet", "--constraint", REPOSITORY / "constraints.txt"]
+    pip = [
+        "pip",
+        "--python",
+        python(PYTHON_VERSION),
+        "download",
+        "--quiet",
+        "--constraint",
+        REPOSITORY / "constraints.txt",
+    ]
     subprocess.run([sys.executable, "-m", *pip, "--dest", folder / "wheels", folder / SDIST, "hatchling"], check=True)
     (folder / "wheels" / SDIST).unlink(missing_ok=True)
     return folder
@@ -56,7 +60,8 @@ def downloads(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def reader(downloads: Path, tmp_path: Path) -> Iterator[Session]:
     """A shell in the unpacked source distribution, which stands in for the clone."""
     shutil.copytree(downloads, tmp_path, dirs_exist_ok=True)
-    with four_hosts(tmp_path) as session:
+    prefix = subprocess.check_output([python(PYTHON_VERSION), "-c", "import sys; print(sys.base_prefix)"], text=True)
+    with four_hosts(tmp_path, prefix.strip()) as session:
         session.run(f"tar -xf {SHARED / SDIST} && cd trioetcd-{__version__}")
         yield session
 

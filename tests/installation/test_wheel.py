@@ -150,27 +150,21 @@ def test_the_client_installs_and_runs_on_the_newest_python_without_a_compiler(
     assert "1 passed" in run(python, "-m", "pytest", "-W", "error", cwd=tmp_path)
     serve = subprocess.run([python, "-m", "trioetcd", "serve"], cwd=tmp_path, capture_output=True, check=False)
     assert serve.returncode == 1
-    assert f"with Python 3.12 to {NEWEST_WITH_LEVELDB}".encode() in serve.stderr
+    assert f"with Python {NEWEST_WITH_LEVELDB}".encode() in serve.stderr
     assert not (tmp_path / "default.trioetcd").exists()
 
 
-@pytest.mark.parametrize("version", ["3.11", "3.12", NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
+@pytest.mark.parametrize("version", [NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
 @pytest.mark.parametrize(
-    ("platform", "leveldb_since"),
-    [
-        ("x86_64-manylinux_2_28", "3.11"),
-        ("aarch64-manylinux_2_28", "3.12"),
-        ("aarch64-apple-darwin", "3.12"),
-        ("x86_64-pc-windows-msvc", None),
-    ],
+    "platform", ["x86_64-manylinux_2_28", "aarch64-manylinux_2_28", "aarch64-apple-darwin", "x86_64-pc-windows-msvc"]
 )
-def test_installing_needs_no_compiler(platform: str, leveldb_since: str | None, version: str) -> None:
+def test_installing_needs_no_compiler(platform: str, version: str) -> None:
     target = (f"--python-platform={platform}", f"--python-version={version}", "--python", sys.executable)
     resolved = uv("pip", "compile", "--only-binary=:all:", *target, *PINNED, ROOT / "pyproject.toml")
-    assert ("\nplyvel" in resolved) == (leveldb_since is not None and leveldb_since <= version <= NEWEST_WITH_LEVELDB)
+    assert ("\nplyvel" in resolved) == ("windows" not in platform and version == NEWEST_WITH_LEVELDB)
 
 
-@pytest.mark.parametrize("version", ["3.11", NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
+@pytest.mark.parametrize("version", [NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
 def test_the_dependencies_of_make_test_need_no_compiler(version: str) -> None:
     target = ("--python-platform=x86_64-manylinux_2_28", f"--python-version={version}", "--python", sys.executable)
     groups = (f"--group={ROOT}/pyproject.toml:{name}" for name in ("test", "lint"))

@@ -17,7 +17,7 @@ from trioetcd import __version__
 IMAGE = f"docker.io/library/trioetcd:{__version__}"
 PAUSE_IMAGE = "localhost/pause:1"
 
-_BASE_IMAGE = "docker.io/library/python:3.12-slim"
+_BASE_IMAGE = "docker.io/library/python:3.14-slim"
 _DOCKER = '#!/bin/sh\nif [ "$1" = compose ]; then shift; exec docker-compose "$@"; fi\nexec podman "$@"\n'
 _PODMAN = """
 [containers]

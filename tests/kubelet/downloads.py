@@ -1,6 +1,6 @@
 """Downloads everything that the node needs into the tests' cache. No other part of this check uses the network.
 
-No image is pulled. Debian with its own Python stands in for the Dockerfile's default base image.
+No image is pulled. Debian with conda-forge's Python stands in for the Dockerfile's default base image.
 """
 
 from __future__ import annotations
@@ -35,7 +35,11 @@ in_root() {
 """
 _BASE = f"""
 rm -rf --one-file-system root
-unshare --mount debootstrap --variant=minbase --include=netbase,python3,python3-venv {DEBIAN} root
+unshare --mount debootstrap --variant=minbase --include=netbase {DEBIAN} root
+micromamba create --quiet --yes --always-copy --prefix="$PWD/root/opt/python" --relocate-prefix=/opt/python \\
+  -c conda-forge python=3.14 pip
+printf '#!/bin/sh\\nexec /opt/python/bin/python3 "$@"\\n' > root/usr/local/bin/python3
+chmod +x root/usr/local/bin/python3
 rm -rf root/var/cache/apt/archives/*.deb root/var/lib/apt/lists/* root/usr/share/doc root/usr/share/locale
 find root -name '*.pyc' -delete  # the default base image has none either
 """
@@ -53,11 +57,10 @@ _WHEELS = """
 rm -rf --one-file-system root wheels
 cp -a "$1" root
 cp "$2" root/constraints.txt
-cp /etc/ssl/certs/ca-certificates.crt root/etc/ssl/certs
+install -D -t root/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt
 shift 2
-in_root sh -ec 'pip=$(echo /usr/share/python-wheels/pip-*.whl)/pip
-  python3 $pip download --cert /etc/ssl/certs/ca-certificates.crt \\
-    --dest /wheels --constraint /constraints.txt "$@"' sh "$@"
+in_root /usr/local/bin/python3 -m pip download --cert /etc/ssl/certs/ca-certificates.crt \\
+  --dest /wheels --constraint /constraints.txt "$@"
 mv root/wheels .
 rm -rf --one-file-system root
 """

@@ -62,7 +62,7 @@ def wait_for_voters(page: Page, server: Server, *names: str) -> None:
     def look() -> bool:
         try:
             listed = call(server, "/v3/cluster/member/list", {})["members"]
-        except (OSError, Refused):  # during an election
+        except OSError, Refused:  # during an election
             return False
         return sorted(one.get("name", "") for one in listed if not one.get("isLearner")) == [*names]
 

@@ -62,7 +62,7 @@ def is_served(client: Client) -> bool:
     """Return True if a client gets a response."""
     try:
         client.within(1.0).get("any")
-    except (EtcdError, TimeoutError):
+    except EtcdError, TimeoutError:
         return False
     return True
 

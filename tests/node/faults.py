@@ -108,7 +108,7 @@ class Faults:
             if member.is_down:
                 try:
                     await member.start()
-                except* (OSError, DiskFailure, StartRefused):
+                except* OSError, DiskFailure, StartRefused:
                     assert member.is_down
                 else:
                     raise AssertionError(f"{member.name} started on a full disk")

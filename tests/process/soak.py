@@ -277,7 +277,9 @@ def run(folder: Path, *, seconds: float, seed: int, cores: float, checks: int = 
             while (elapsed := time.monotonic() - started) < seconds * number / checks:
                 time.sleep(min(1, max(0, (cpu_seconds(servers) - cpu_before) / cores - elapsed)))
                 soak.step()
-                peaks = [Usage(*map(max, peak, usage_of(one))) for peak, one in zip(peaks, servers, strict=True)]
+                peaks = [
+                    Usage(*map(max, peak, usage_of(one), strict=True)) for peak, one in zip(peaks, servers, strict=True)
+                ]
             soak.check()
             for server, peak in zip(servers, peaks, strict=True):
                 samples[server.name].append(peak)

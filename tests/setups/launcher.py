@@ -31,7 +31,7 @@ _POLL_SECONDS = 0.01
 _INHERITED = ("PATH", "LANG", "TMPDIR", "LD_LIBRARY_PATH")
 
 
-def eventually(look: Callable[[], T], describe: Callable[[], str] = lambda: "") -> T:
+def eventually[T](look: Callable[[], T], describe: Callable[[], str] = lambda: "") -> T:
     """Return the first true result."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not (found := look()):

@@ -60,7 +60,7 @@ class InProcess(Executor):
     """A sample does not use workers, because their CPU time is known only after they have exited."""
 
     def map(self, function, *arguments, **_):
-        return map(function, *arguments)
+        return map(function, *arguments, strict=False)
 
 
 class BusyLoop(AssertionError):

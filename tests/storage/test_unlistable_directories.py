@@ -1,6 +1,6 @@
 """A directory that cannot be listed must not be taken for an empty one.
 
-`Path.glob` hides permission errors, and since Python 3.13 all others too, such as a lack of file descriptors.
+`Path.glob` hides all errors, such as missing permissions or a lack of file descriptors.
 """
 
 from __future__ import annotations

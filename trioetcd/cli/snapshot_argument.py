@@ -1,7 +1,7 @@
 """The argument type of snapshots, which recognizes one that is still compressed or inside an archive.
 
-The error gives a command instead of unpacking the file. Python has no zstd before 3.14, an archive may hold several
-snapshots, and the user knows which disk has space for the result.
+The error gives a command instead of unpacking the file. An archive may hold several snapshots, and the user knows
+which disk has space for the result.
 """
 
 from __future__ import annotations

@@ -5,14 +5,12 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 CLOSED: Final = "this client is closed"
 
 
-class Result(Generic[T]):
+class Result[T]:
     """An outcome that one thread sets once and other threads wait for.
 
     Unlike `concurrent.futures.Future`, it has no shared lock that a KeyboardInterrupt could leave acquired.

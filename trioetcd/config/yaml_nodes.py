@@ -53,6 +53,7 @@ def replace_scalars(content: bytes, origin: str, replace: Callable[[str], str | 
         tokens = [*yaml.scan(_with_spaces_as_separators(text), yaml.SafeLoader)]
     for token in reversed(tokens):
         if isinstance(token, yaml.ScalarToken) and (new := replace(token.value)) is not None:
+            assert token.start_mark and token.end_mark  # noqa: PT018 # the scanner sets both
             start = token.start_mark.index
             end = start + len(text[start : token.end_mark.index].rstrip())  # a block scalar includes its line break
             text = text[:start] + new + text[end:]
@@ -96,6 +97,7 @@ def _with_spaces_as_separators(text: str) -> str:
     parts: list[str] = []
     with suppress(yaml.YAMLError, ValueError, OverflowError):  # parsing the result reports it
         for token in yaml.scan(spaced, yaml.SafeLoader):
+            assert token.start_mark and token.end_mark  # noqa: PT018 # the scanner sets both
             start, end = token.start_mark.index, token.end_mark.index
             if start == end and not isinstance(token, yaml.StreamEndToken):  # implied by the indentation
                 continue

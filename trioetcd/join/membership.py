@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import trio
 
@@ -21,8 +21,6 @@ from trioetcd.client import EtcdError, MemberNotFound
 from trioetcd.client.transport.failures import is_final
 from trioetcd.config import urls_overlap
 from trioetcd.config.advice import advise
-
-T = TypeVar("T")
 
 RETRY_SECONDS: Final = 1.0
 OUTAGE_SECONDS_MAX: Final = 60.0
@@ -92,7 +90,9 @@ async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m
     return members
 
 
-async def _when_ready(step: Callable[[], Awaitable[T]], report: Report, waiting: str, outage_seconds: float = inf) -> T:
+async def _when_ready[T](
+    step: Callable[[], Awaitable[T]], report: Report, waiting: str, outage_seconds: float = inf
+) -> T:
     """Repeat an idempotent step until the cluster accepts it, refuses it for good, or is down for `outage_seconds`."""
     deadline = inf
     while True:

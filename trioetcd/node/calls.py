@@ -102,7 +102,7 @@ class TwoSteps(NamedTuple):
         return cls(cast("Begin[object]", begin), cast("Finish[object, object, object]", finish))
 
 
-async def run_two_steps(
+async def run_two_steps[Request_contra, Result_contra, Response_co](
     begin: Begin[Request_contra],
     finish: Finish[Request_contra, Result_contra, Response_co],
     request: Request_contra,

@@ -144,7 +144,7 @@ class Supervisor:
             is_bug = not all(isinstance(cause, OSError | EngineClosed | StoreUnloaded) for cause in causes)
             if is_bug and not self._contains_defects:
                 return False
-            if (held_back := self._throttle.admit((task, type(causes[0])))) is not None:
+            if (held_back := self._throttle.admit((task, type(causes[0]).__qualname__))) is not None:
                 log = self._log.bind(task=task.removeprefix("trioetcd."), held_back=held_back)
                 if is_bug:
                     log.error("a background task failed unexpectedly; retrying", exc_info=error)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from trio_websocket import ConnectionRejected, WebSocketConnection
@@ -39,8 +39,6 @@ _HEAD_END: Final = b"\r\n\r\n"
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 """Maximum handshake size, including an error body. h11 limits the headers to a quarter of this."""
 _OPENING: Final = re.compile(rb"GET |HTTP/1\.\d 101\b")
-
-_T = TypeVar("_T")
 
 
 class FrameStream:
@@ -218,7 +216,7 @@ class _HandshakeStream(trio.abc.HalfCloseableStream):
         await self._stream.aclose()
 
 
-async def _within_handshake(stream: GuardedStream, handshake: Awaitable[_T]) -> _T:
+async def _within_handshake[T](stream: GuardedStream, handshake: Awaitable[T]) -> T:
     """Wait for a handshake, raising `PeerFailure` on timeout or disconnect."""
     with trio.move_on_after(stream.send_seconds + _HANDSHAKE_EXTRA_SECONDS) as scope:
         stream.end_scope = scope
@@ -239,7 +237,7 @@ def _failure(error: BaseException, stream: GuardedStream) -> PeerFailure:
     return PeerFailure(reason)
 
 
-def _first(error: BaseException, kind: type[_T]) -> _T:
+def _first[T](error: BaseException, kind: type[T]) -> T:
     error = first_error(error)
     assert isinstance(error, kind)
     return error

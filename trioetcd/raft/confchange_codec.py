@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from enum import IntEnum
-from typing import TypeVar
 
 from trioetcd.raft.errors import ConfChangeMalformed
 from trioetcd.raft.types import (
@@ -29,8 +28,6 @@ from trioetcd.util.varint import VarintOverflow, read_varint, varint
 _VARINT = 0
 _BYTES = 2
 _FIXED = {1: 8, 5: 4}  # wire type: bytes to skip
-
-_Enum = TypeVar("_Enum", bound=IntEnum)
 
 
 def conf_change_entry(change: ConfChange | ConfChangeV2) -> Entry:
@@ -97,7 +94,7 @@ def _bytes_field(number: int, value: bytes) -> bytes:
     return varint(number << 3 | _BYTES) + varint(len(value)) + value
 
 
-def _enum(enum: type[_Enum], value: int) -> _Enum:
+def _enum[Enum: IntEnum](enum: type[Enum], value: int) -> Enum:
     if value not in enum._value2member_map_:
         raise ConfChangeMalformed(f"invalid {enum.__name__} {value}; expected one of {list(map(int, enum))}")
     return enum(value)

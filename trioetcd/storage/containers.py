@@ -11,7 +11,6 @@ it (30 ms for 800,000 keys). `PyObject_GC_UnTrack` hides such a list from the co
 from __future__ import annotations
 
 import ctypes
-import gc
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice, repeat
@@ -22,10 +21,7 @@ from trioetcd.scheduling.slicing import Slices
 _untrack = ctypes.pythonapi.PyObject_GC_UnTrack
 _untrack.argtypes = (ctypes.py_object,)
 _untrack.restype = None
-_TRACKS_ALL_DICTS: Final = gc.is_tracked({})  # from Python 3.14 on
 
-
-T = TypeVar("T", bytes, int)
 V = TypeVar("V")
 
 SHARDS: Final = 251  # 40,000 keys each at ten million keys
@@ -38,7 +34,7 @@ def empty_shards() -> Shards[V]:
     return tuple(map(dict.copy, repeat({}, SHARDS)))
 
 
-def pop_and_shrink(shard: dict[bytes, V], key: bytes) -> V | None:
+def pop_and_shrink[V](shard: dict[bytes, V], key: bytes) -> V | None:
     """Remove a key if it is present, and rebuild a mostly empty shard, because a dict never shrinks on removal."""
     value = shard.pop(key, None)
     if shard.__sizeof__() > _SPARSE_BYTES * (len(shard) + 8):
@@ -46,24 +42,17 @@ def pop_and_shrink(shard: dict[bytes, V], key: bytes) -> V | None:
     return value
 
 
-def rebuild(shard: dict[bytes, V]) -> None:
+def rebuild[V](shard: dict[bytes, V]) -> None:
     """Release the slots of removed keys."""
     items = dict(shard)
     shard.clear()
     shard.update(items)
 
 
-def untracked(items: list[T]) -> list[T]:
+def untracked[T: (bytes, int)](items: list[T]) -> list[T]:
     """Hide a list from the garbage collector and return it. It must never hold containers."""
     _untrack(items)
     return items
-
-
-def store_untracked(shard: dict[bytes, list[T]], key: bytes, items: list[T]) -> None:
-    """Store an untracked list in a dict of plain values, without making the collector scan that dict."""
-    shard[key] = untracked(items)
-    if not _TRACKS_ALL_DICTS:
-        _untrack(shard)
 
 
 class _Offsets:

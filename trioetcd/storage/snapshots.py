@@ -129,6 +129,6 @@ def _decode(data: bytes) -> SnapshotMetadata | None:
         return None
     try:
         index, term, conf_state = decode_snapshot(body)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
     return SnapshotMetadata(conf_state, index, term)

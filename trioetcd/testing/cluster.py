@@ -168,7 +168,8 @@ class MemoryCluster:
     async def call_member_add(self, *, is_learner: bool = False, through: Client | None = None) -> m.MemberAddResponse:
         """Send a MemberAdd request for the next member. Pass the response to `new_member`."""
         request = m.MemberAddRequest(peerURLs=[str(_peer_url(self._size))], isLearner=is_learner)
-        return await self._when_healthy(lambda: (through or self.client).call(request))
+        added: m.MemberAddResponse = await self._when_healthy(lambda: (through or self.client).call(request))
+        return added
 
     def new_member(self, added: m.MemberAddResponse) -> MemoryMember:
         """Create the added member on a new machine, configured to join the cluster but not started."""
@@ -198,7 +199,7 @@ class MemoryCluster:
         await member.wait_ended()
 
     @staticmethod
-    async def _when_healthy(call: Callable[[], Awaitable[T]]) -> T:
+    async def _when_healthy[T](call: Callable[[], Awaitable[T]]) -> T:
         """Retry a membership change until the cluster is ready for it. Raises AssertionError after 30 seconds."""
         with trio.move_on_after(30.0):
             while True:

@@ -27,7 +27,7 @@ class _Place(NamedTuple):
     def holds(self, value: object) -> bool:
         try:
             return self.get() is value
-        except (AttributeError, ValueError):  # deleted meanwhile
+        except AttributeError, ValueError:  # deleted meanwhile
             return False
 
     def swap(self, old: object, new: object) -> None:

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeVar, cast
+from typing import cast
 
 import trio
 
-_Error = TypeVar("_Error", bound=BaseException)
 
-
-def leaves(error: _Error) -> Iterator[_Error]:
+def leaves[Error: BaseException](error: Error) -> Iterator[Error]:
     """Yield every exception in nested groups, or `error` itself if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from leaves(cast("_Error", inner))
+            yield from leaves(cast("Error", inner))
     else:
         yield error
 

@@ -4,8 +4,7 @@ Only ENOENT and ENOTDIR mean that a file is absent. Any other error, such as EIO
 `OSError`, because a caller that took it for absence would create, overwrite or skip data.
 
 The standard library's queries cannot be used for that reason, and `tests/repository/test_tidy.py` rejects them.
-`os.path.exists`, `glob`, `os.walk` and `resolve` hide errors in every version of Python, and the methods of `Path` hide
-all of them since 3.14.
+`os.path.exists`, `glob`, `os.walk`, `resolve` and the queries of `Path` all hide errors.
 """
 
 from __future__ import annotations

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from enum import Enum
-from itertools import repeat
 from typing import Any, Final
 
 import msgspec
@@ -28,20 +27,15 @@ def dumps_any(value: object, convert: Callable[[Any], Any]) -> bytes:
     plain = _converted(value, convert)
     try:
         return dumps(plain)
-    except (TypeError, UnicodeEncodeError):  # a key such as None, or a lone surrogate
+    except TypeError, UnicodeEncodeError:  # a key such as None, or a lone surrogate
         return json.dumps(plain, separators=(",", ":")).encode()
 
 
 def _converted(value: Any, convert: Callable[[Any], Any]) -> Any:
-    # Comprehensions would double the stack depth before Python 3.12, and audited transactions can be deeply nested.
     if type(value) in _SCALARS:
         return value
     if isinstance(value, dict):
-        copy = value.copy()
-        for key, one in value.items():
-            if type(one) not in _SCALARS:
-                copy[key] = _converted(one, convert)
-        return copy
+        return {key: one if type(one) in _SCALARS else _converted(one, convert) for key, one in value.items()}
     if isinstance(value, list | tuple):
-        return [*map(_converted, value, repeat(convert))]
+        return [_converted(one, convert) for one in value]
     return _converted(value.value if isinstance(value, Enum) else convert(value), convert)

@@ -7,12 +7,8 @@ delete such a reference when its owner is finished. Where the owner has no such 
 
 from __future__ import annotations
 
-from typing import TypeVar
 
-_Error = TypeVar("_Error", bound=Exception)
-
-
-def detached(error: _Error) -> _Error:
+def detached[Error: Exception](error: Error) -> Error:
     """Copy one of our own exceptions with its attributes, but without its traceback, cause and context."""
     copy = type(error).__new__(type(error))
     copy.args = error.args

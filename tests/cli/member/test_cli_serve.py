@@ -51,7 +51,7 @@ class FakeMember:
 
 
 def test_serve_calls_gc_freeze_and_sets_the_gc_thresholds() -> None:
-    gc.unfreeze()  # Python 3.12 and other tests may already have frozen objects
+    gc.unfreeze()  # other tests may already have frozen objects
     assert serve_member({}, {}, run=FakeMember()) == 0
     assert gc.get_freeze_count() > 10_000
     assert gc.get_threshold() == THRESHOLDS

@@ -244,7 +244,7 @@ def test_a_refused_second_entry_does_not_end_the_first(client, name):
 @pytest.mark.slow
 @pytest.mark.long(when=lambda count: count > 300)
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(("version", "count"), [("current", 300), ("3.11", 10_000), (NEWEST_PYTHON, 10_000)])
+@pytest.mark.parametrize(("version", "count"), [("current", 300), ("current", 10_000), (NEWEST_PYTHON, 10_000)])
 def test_blocks_under_random_signals_leave_nothing_behind(etcd, tmp_path, version, count):
     python = sys.executable
     if version != "current":

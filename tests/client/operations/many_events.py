@@ -37,7 +37,7 @@ async def write(client: etcd.Client, value: str) -> int:
     while True:
         try:
             header = (await client.txn(success=puts)).header
-        except (etcd.Unavailable, etcd.DeadlineExceeded):
+        except etcd.Unavailable, etcd.DeadlineExceeded:
             await trio.sleep(0.05)
         else:
             assert header is not None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 import pydantic
 import pytest
@@ -12,8 +12,6 @@ from trioetcd.api import messages as m
 from trioetcd.client import InvalidValue, decode_value
 from trioetcd.client.operations.values import check_value_type, encode_value
 from trioetcd.util.caches import lru_cache_of_any
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -32,7 +30,7 @@ class Job:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     item: T
 
 

@@ -14,7 +14,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType
 
 import attrs
 import msgspec
@@ -26,7 +26,6 @@ from trioetcd.api import messages as m
 from trioetcd.client import InvalidValue, decode_value
 from trioetcd.client.operations.values import encode_value
 
-T = TypeVar("T")
 BY_NAME = {"__eq__": lambda self, other: self.name == other.name, "__hash__": lambda self: hash(self.name)}
 
 
@@ -75,11 +74,11 @@ FIELDS = {
 
 
 @dataclass
-class Envelope(Generic[T]):
+class Envelope[T]:
     content: T
 
 
-class Box(pydantic.BaseModel, Generic[T]):
+class Box[T](pydantic.BaseModel):
     content: T
 
 
@@ -144,7 +143,7 @@ def test_an_ignored_field_is_checked_without_a_value_type(lax, wrap):
 
 
 @dataclass(order=True)
-class Prioritized(Generic[T]):
+class Prioritized[T]:
     priority: int
     item: T = field(compare=False)
 
@@ -342,14 +341,13 @@ def type_statement(kind):
     return typing.TypeAliasType("Alias", kind)
 
 
-HAS_TYPE_STATEMENT = sys.version_info >= (3, 12)
-ALIASES = [pytest.param(lambda kind: NewType("Alias", kind), id="NewType")]
-GENERIC_ALIASES = []
-if HAS_TYPE_STATEMENT:
-    ALIASES.append(pytest.param(type_statement, id="type"))
-    ALIASES.append(pytest.param(lambda kind: NewType("Outer", type_statement(kind)), id="both"))
-    NOTED = typing.TypeAliasType("Noted", Annotated[T, "a note"], type_params=(T,))
-    GENERIC_ALIASES.append(pytest.param(lambda kind: NOTED[kind], id="generic type"))
+type Noted[T] = Annotated[T, "a note"]
+ALIASES = [
+    pytest.param(lambda kind: NewType("Alias", kind), id="NewType"),
+    pytest.param(type_statement, id="type"),
+    pytest.param(lambda kind: NewType("Outer", type_statement(kind)), id="both"),
+]
+GENERIC_ALIASES = [pytest.param(lambda kind: Noted[kind], id="generic type")]
 for_each_alias = pytest.mark.parametrize("alias", ALIASES)
 TARGETS = {
     "model": (Model, Model(tries=1), {"tries": -1}),
@@ -437,16 +435,14 @@ def test_a_struct_can_hold_an_alias_of_a_pydantic_type(alias, kind):
         read(b'{"inner":{"tries":-1}}', outer)
 
 
-if HAS_TYPE_STATEMENT:
-
-    def test_recursive_undefined_and_text_aliases():
-        names = {"Checked": Checked}
-        exec("type Tree = dict[str, Tree] | list[Checked]\ntype Lost = Missing\ntype Name = str", names)
-        tree = names["Tree"]
-        kind = list[tree]
-        assert read(encode_value([{"a": [Checked(1)]}], kind), kind) == [{"a": [Checked(1)]}]
-        with pytest.raises(InvalidValue):
-            read(b'[{"a":[{"tries":-1}]}]', kind)
-        with pytest.raises(TypeError, match="Lost cannot be a value_type"):
-            read(b"1", names["Lost"])
-        assert read(encode_value("a", names["Name"]), names["Name"]) == "a"
+def test_recursive_undefined_and_text_aliases():
+    names = {"Checked": Checked}
+    exec("type Tree = dict[str, Tree] | list[Checked]\ntype Lost = Missing\ntype Name = str", names)
+    tree = names["Tree"]
+    kind = list[tree]
+    assert read(encode_value([{"a": [Checked(1)]}], kind), kind) == [{"a": [Checked(1)]}]
+    with pytest.raises(InvalidValue):
+        read(b'[{"a":[{"tries":-1}]}]', kind)
+    with pytest.raises(TypeError, match="Lost cannot be a value_type"):
+        read(b"1", names["Lost"])
+    assert read(encode_value("a", names["Name"]), names["Name"]) == "a"

@@ -13,7 +13,7 @@ from enum import StrEnum
 from ipaddress import IPv4Address
 from numbers import Real
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Generic, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, ClassVar, NamedTuple, NewType, TypedDict
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -255,11 +255,8 @@ def test_records_that_0_6_0_could_write_are_still_written_and_read():
     assert decode_value(m.KeyValue(value=b'{"data":"YWJj","tries":1}'), Blob) == Blob(b"abc", 1)
 
 
-T = TypeVar("T")
-
-
 @dataclass(frozen=True)
-class Envelope(Generic[T]):
+class Envelope[T]:
     content: T
 
 

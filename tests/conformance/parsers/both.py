@@ -85,7 +85,7 @@ def _comparable(name: str, value: Any) -> Any:
 def by_trioetcd(one: Input) -> Any:
     try:
         result = _PARSERS[one.parser](*one.arguments)
-    except (ConfigError, Refusal, click.UsageError, crypto.Error):
+    except ConfigError, Refusal, click.UsageError, crypto.Error:
         return None
     if isinstance(result, Settings):
         return {name: _comparable(name, _as_in_go(result, BY_NAME[name].name)) for name in one.flags}

@@ -101,7 +101,7 @@ class GrpcClient:
         while True:
             try:
                 data = await self.stream.receive_some(65_536)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 data = b""
             if not data:
                 break
@@ -109,7 +109,7 @@ class GrpcClient:
                 self._take(event)
             try:
                 await self.flush()
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 break
             self._tell()
 

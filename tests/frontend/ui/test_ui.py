@@ -42,7 +42,7 @@ def load(cluster: list[Server]) -> Iterator[None]:
         for number in itertools.count():
             try:
                 put(server, f"services/{server.name}/{number % 20:02}", f'{{"port":{8000 + number % 100}}}')
-            except (OSError, Refused):
+            except OSError, Refused:
                 stop.wait(0.1)  # one of them is killed
             if stop.wait(0.01):
                 return

@@ -97,7 +97,7 @@ def test_a_certificate_that_was_appended_in_another_encoding_is_not_skipped(pair
     """Windows PowerShell's `>>` appends UTF-16 to any file."""
     both = [authority.file.path.read_text(), pair.certificate.path.read_text()]
     with pytest.raises(BadFile, match="mixes UTF-16 with another encoding"):
-        read_certificates(authority.file, lambda _: b"".join(map(str.encode, both, encodings)))
+        read_certificates(authority.file, lambda _: b"".join(map(str.encode, both, encodings, strict=True)))
 
 
 def test_a_certificate_with_another_label_is_not_skipped(pair: KeyPair, authority: Authority) -> None:

@@ -101,7 +101,8 @@ def signed(
 
 def token(claims: Claims, *, key: str = "rsa", method: str = "RS256", headers: dict[str, Any] | None = None) -> str:
     """This runs during collection, so it uses the main RSA key directly: each load of a PEM file validates the key."""
-    return jwt.PyJWS().encode(json_text.dumps(claims), RSA if key == "rsa" else FILES[key], method, headers=headers)
+    loaded = jwt.Key.load(RSA if key == "rsa" else FILES[key], method)
+    return jwt.PyJWS().encode(json_text.dumps(claims), loaded, headers=headers)
 
 
 GOOD: Claims = {"username": "alice", "revision": 7, "exp": NOW + 10}
@@ -128,7 +129,7 @@ def test_a_token_round_trips_with_every_signing_method(method: str, key: str) ->
 
 def test_an_issued_token_can_be_decoded_with_plain_pyjwt() -> None:
     made = signed("RS256", "rsa").issue("", "alice", 7)
-    assert jwt.decode(made, RSA.public_key(), ["RS256"])["username"] == "alice"
+    assert jwt.decode(made, jwt.Key.load(RSA.public_key(), "RS256"))["username"] == "alice"
 
 
 def test_a_cached_token_still_expires() -> None:
@@ -214,8 +215,8 @@ def _with_header(**header: object) -> str:
         token(GOOD, headers={"crit": ["x"], "x": 1}),
         token(GOOD)[:-6] + "AAAAAA",
         token(GOOD).rsplit(".", 1)[0] + ".",
-        jwt.PyJWS().encode(b"[]", FILES["rsa"], "RS256"),
-        jwt.PyJWS().encode(b"{", FILES["rsa"], "RS256"),
+        jwt.PyJWS().encode(b"[]", jwt.Key.load(FILES["rsa"], "RS256")),
+        jwt.PyJWS().encode(b"{", jwt.Key.load(FILES["rsa"], "RS256")),
         jwt.PyJWS().encode(json_text.dumps(GOOD), None, "none"),
     ],
 )
@@ -305,7 +306,7 @@ def test_an_empty_key_file_is_refused_as_such(
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("newline", "encoding"), [("\r", "ascii"), ("\r\n", "utf-16"), ("\r\n", "utf-8-sig")])
 def test_keys_are_read_as_editors_save_them(newline: str, encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    token = jwt.PyJWS().encode(json_text.dumps(GOOD), FILES["rsa"], "RS256")
+    token = jwt.PyJWS().encode(json_text.dumps(GOOD), jwt.Key.load(FILES["rsa"], "RS256"))
     for name in ("rsa", "rsa.pub"):
         monkeypatch.setitem(FILES, name, FILES[name].decode().replace("\n", newline).encode(encoding))
     assert signed("RS256", "rsa").find(token, 1) is not None

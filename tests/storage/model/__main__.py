@@ -92,7 +92,7 @@ def main() -> int:
         return work(arguments)
     with tempfile.TemporaryDirectory(prefix="storage-model-", dir=_memory_folder()) as name:
         library, source = Path(name, "syncs.so"), Path(__file__).with_name("syncs.c")
-        subprocess.run([require("cc"), "-shared", "-fPIC", "-pthread", "-o", library, source], check=True)
+        subprocess.run([require("cc"), "-std=gnu23", "-shared", "-fPIC", "-pthread", "-o", library, source], check=True)
         command = [sys.executable, "-X", "faulthandler", "-m", __package__, *sys.argv[1:]]
         command += [f"--seed={arguments.seed}", f"--worker={name}"]
         code = subprocess.run(command, env=os.environ | {"LD_PRELOAD": str(library)}, check=False).returncode

@@ -92,7 +92,7 @@ class EngineScenario(FaultSteps, DamageSteps, SplitSteps):
                 self.live()
             except Crash:
                 pass
-            except (DiskFailure, EngineDamage, OSError, TidyingFailed, Killed):
+            except DiskFailure, EngineDamage, OSError, TidyingFailed, Killed:
                 if not self.has_failed:
                     raise
                 self.note("failed call")

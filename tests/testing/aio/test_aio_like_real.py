@@ -175,7 +175,7 @@ async def cancelled_future():
 
 
 async def eager_task():
-    asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))  # new in Python 3.12
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
     await cancelled_after_crash()
 
 

@@ -196,7 +196,7 @@ class Operator:
         source_tip = tip_of(pair.source) if pair.source.running else None
         try:
             await (pair.promote() if how == "fence" else pair.force(**{"source": None} if "un" in how else {}))
-        except (PromotionFailed, EtcdError):
+        except PromotionFailed, EtcdError:
             self.reached["second promotion refused" if has_evidence else "promotion refused"] += 1
             return
         assert not has_evidence, "a second standby was promoted although the source was fenced for the first"

@@ -251,7 +251,7 @@ class Search:
                         await unfence(**both)
                     case _:
                         await rejoin(may_discard=False, **both)
-            except (EtcdError, Diverged, NotStandby, PromotionFailed):
+            except EtcdError, Diverged, NotStandby, PromotionFailed:
                 return "failed"
         return "succeeded"
 

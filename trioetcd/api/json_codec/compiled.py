@@ -7,7 +7,7 @@ The functions raise ValueError or TypeError for any input that Go might treat di
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pybase64
 
@@ -17,7 +17,6 @@ from trioetcd.api.json_codec.misleading import RULES
 from trioetcd.api.schema import INTEGER_RANGES, NESTING_MAX, FieldSpec, WireType, contains_itself, fields_of
 from trioetcd.util import json_text
 
-T = TypeVar("T")
 _BACKSLASH: Final = ord("\\")
 
 
@@ -25,7 +24,7 @@ class _FallbackError(ValueError):
     """The generated decoder cannot handle the input, so the caller must fall back to `general.py`."""
 
 
-def decode_single(cls: type[T], data: bytes, depth: int = 0) -> T | None:
+def decode_single[T](cls: type[T], data: bytes, depth: int = 0) -> T | None:
     r"""Decode exactly one message at nesting level `depth`, or return None if that requires `general.py`.
 
     So does all input with \u escapes, because etcd rejects them in a quoted integer.
@@ -37,7 +36,7 @@ def decode_single(cls: type[T], data: bytes, depth: int = 0) -> T | None:
         members, decode = json_text.loads(data), _DECODERS[cls]
         kind: type = cls
         message: T = decode(members, depth) if depth and contains_itself(kind) else decode(members)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
     return message
 

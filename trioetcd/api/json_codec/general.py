@@ -45,7 +45,7 @@ class _Place(NamedTuple):
     depth: int
 
 
-def decode_in_slices(cls: type[T], data: bytes, *, size_max: int) -> Slices[tuple[T, int]]:
+def decode_in_slices[T](cls: type[T], data: bytes, *, size_max: int) -> Slices[tuple[T, int]]:
     """Like `json_codec.decode`, but return both the message and its protobuf size.
 
     If the size exceeds `size_max`, repeated fields may be incomplete and the caller must reject the message.
@@ -53,7 +53,7 @@ def decode_in_slices(cls: type[T], data: bytes, *, size_max: int) -> Slices[tupl
     return _decode(cls, data, _Place("the message", 0), long_bytes=LONG_BYTES, size_max=size_max)
 
 
-def _decode(cls: type[T], data: bytes, place: _Place, *, long_bytes: int, size_max: int) -> Slices[tuple[T, int]]:
+def _decode[T](cls: type[T], data: bytes, place: _Place, *, long_bytes: int, size_max: int) -> Slices[tuple[T, int]]:
     scanner = Scanner(long_bytes)
     end = None
     for position in range(0, len(data), LONG_BYTES):

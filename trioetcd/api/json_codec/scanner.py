@@ -104,8 +104,7 @@ _TABLE: Final[dict[str, _Row]] = {
 }
 _NUMBER_MAY_END: Final = frozenset(("zero", "int", "fraction", "power"))
 # Regular expressions skip strings and runs of simple values, because scanning megabytes byte by byte takes seconds.
-# `{0,256}` bounds the backtracking state. `(?:...)*+` is avoided because it mishandles alternation before Python
-# 3.11.5.
+# `{0,256}` bounds the backtracking state.
 _TEXT: Final = rb'(?>[^"\\\x00-\x1f]*+(?:\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4})[^"\\\x00-\x1f]*+){0,256})'
 PLAIN_TEXT: Final = re.compile(_TEXT)
 _BLANK: Final = rb"[ \t\r\n]*+"

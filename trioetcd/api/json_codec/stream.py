@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from trioetcd.api.json_codec import decoder as json_decode
 from trioetcd.api.json_codec.scanner import LONG_BYTES, SPACE, JsonError, Scanner
 from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.util.stored_errors import detached
 
-T = TypeVar("T")
-
 VALUE_SIZE_MAX: Final = 4 << 20
 """The default limit for one value. It fits etcd's default maximum request after base64 encoding."""
 
 
-class StreamDecoder(Generic[T]):
+class StreamDecoder[T]:
     """Decodes a stream of messages of one class, optionally separated by whitespace.
 
     An invalid value terminates the stream. `feed` still returns any preceding messages, sets `error`, and raises it on
@@ -58,7 +56,7 @@ class StreamDecoder(Generic[T]):
         self._buffer.clear()
         return [json_decode.decode(self._cls, rest)] if rest else []
 
-    def _decode_complete_values(self, messages: list[T]) -> Generator[None, None, None]:
+    def _decode_complete_values(self, messages: list[T]) -> Generator[None]:
         left = LONG_BYTES
         while self._scanned < len(self._buffer):
             start, stop = self._scanned, min(self._scanned + left, len(self._buffer))

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import Final, TypeVar
+from typing import Final
 
 from trioetcd.api.proto_codec.decoder import DECODERS, malformed
 from trioetcd.api.proto_codec.wire import is_packed, skip_field, skip_group, tag_of
 from trioetcd.api.schema import FieldSpec, fields_of
 from trioetcd.scheduling.slicing import Slices
 from trioetcd.util.varint import VarintOverflow, read_varint, varint
-
-T = TypeVar("T")
 
 UNSLICED_BYTES_MAX: Final = 16 << 10
 """Any message up to this size decodes within a few milliseconds, so it needs no slices."""
@@ -25,7 +23,7 @@ _VARINT_BYTES_MAX: Final = 10
 _START_GROUP: Final = 3
 
 
-def decode_in_slices(cls: type[T], data: bytes) -> Slices[T]:
+def decode_in_slices[T](cls: type[T], data: bytes) -> Slices[T]:
     """Like `proto_codec.decode`. A message that consists of a few long values takes a single slice."""
     message = cls()
     yield from _SlicedDecoder(data).merge(message, 0, len(data), 0)

@@ -101,7 +101,7 @@ def is_signed_by(certificate: x509.Certificate, authorities: Iterable[x509.Certi
     for authority in authorities:
         try:
             certificate.verify_directly_issued_by(authority)
-        except (InvalidSignature, ValueError, TypeError):  # another key, name or algorithm
+        except InvalidSignature, ValueError, TypeError:  # another key, name or algorithm
             continue
         return True
     return False

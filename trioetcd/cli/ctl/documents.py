@@ -249,7 +249,7 @@ class _Expansion:
 
 def _follows_colon(node: yaml.Node) -> bool:
     mark = node.start_mark
-    return mark.buffer is not None and mark.buffer[mark.pointer - 1] == ":"
+    return mark.buffer is not None and mark.pointer is not None and mark.buffer[mark.pointer - 1] == ":"
 
 
 def _line_of(node: yaml.Node) -> int:

@@ -70,7 +70,7 @@ def _run(context: click.Context, read: _Read) -> None:
         with context.scope(cleanup=False):
             settings = take_settings(given)
         trio.run(_connect, settings, read)
-    except (EtcdError, Refusal, OSError, ValueError):
+    except EtcdError, Refusal, OSError, ValueError:
         return
 
 

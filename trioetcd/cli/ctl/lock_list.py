@@ -125,4 +125,4 @@ def _lines(rows: Sequence[tuple[_Place, str]], ttls: Mapping[int, int]) -> Itera
         )
     widths = [*(max(len(row[column]) for row in table) for column in range(4)), 0]
     for row in table:
-        yield "  ".join(map(str.ljust, row, widths)).rstrip()
+        yield "  ".join(map(str.ljust, row, widths, strict=True)).rstrip()

@@ -32,7 +32,7 @@ class WholeSeconds(click.types.IntParamType):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         try:
             seconds = _whole_seconds(str(value).strip())
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             self.fail(f"{value!r} is not a whole number of seconds; expected a value such as 600 or 10m", param, ctx)
         if self._must_be_positive and seconds < 1:
             self.fail("the time must be at least 1 second", param, ctx)
@@ -46,7 +46,7 @@ class PlainSeconds(click.types.IntParamType):
         text = str(value).strip()
         try:
             seconds = _whole_seconds(text)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             self.fail(f"{value!r} is not a whole number of seconds; expected a value such as 600", param, ctx)
         if text[-1].isalpha():
             self.fail(f"expected a number of seconds; for {text}, use {seconds}", param, ctx)

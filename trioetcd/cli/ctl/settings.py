@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from click.core import ParameterSource
@@ -27,7 +26,6 @@ from trioetcd.util.go_values import duration_seconds
 if TYPE_CHECKING:
     from trioetcd.client import Tls
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 FORMATS: Final = OneOf("unsupported output format {}", ("simple", "json", "fields", "table", "protobuf"))
 _PREFIX: Final = "global_"
@@ -98,7 +96,8 @@ def _option(*names: str, **settings: Any) -> LeadingOption:
     long = next(name for name in names if name.startswith("--"))
     attribute = long[2:].replace("-", "_")
     variable = f"ETCDCTL_{attribute.upper()}"
-    return LeadingOption([*names, f"{_PREFIX}{attribute}"], envvar=variable, **{"show_default": True} | settings)
+    settings.setdefault("show_default", True)
+    return LeadingOption([*names, f"{_PREFIX}{attribute}"], envvar=variable, **settings)
 
 
 OPTIONS: Final = (

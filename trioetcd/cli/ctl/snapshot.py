@@ -14,7 +14,7 @@ from io import BufferedIOBase
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 import trio
@@ -32,8 +32,6 @@ from trioetcd.client import Client, EtcdError
 from trioetcd.client.transport.failures import Meaning, persist, with_meaning
 from trioetcd.tools.backup.stores import Cipher, Store
 from trioetcd.tools.backup.stores.directory import Directory
-
-T = TypeVar("T")
 
 _DIGEST_BYTES: Final = 32
 
@@ -135,7 +133,7 @@ def _refusing(location: str) -> Iterator[None]:
         raise Refusal(f"{location}: {error.strerror or error}", Exit.INTERRUPTED) from error
 
 
-async def _save(
+async def _save[T](
     call: Invocation, store: Store, name: str, encrypt: Cipher | None, check: Callable[[], Awaitable[T]]
 ) -> T:
     """Save a snapshot of a member that has passed `check`, and return the result of that."""
@@ -167,7 +165,7 @@ async def _output(store: Store, name: str) -> AsyncIterator[BufferedIOBase]:
             await trio.to_thread.run_sync(store.put, name, file, abandon_on_cancel=True)
 
 
-async def _receive(call: Invocation, file: BufferedIOBase, check: Callable[[], Awaitable[T]]) -> tuple[T, str]:
+async def _receive[T](call: Invocation, file: BufferedIOBase, check: Callable[[], Awaitable[T]]) -> tuple[T, str]:
     async def attempt() -> tuple[T, str]:  # each one may reach another member
         try:
             checked = await check()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 import trio
@@ -14,13 +14,11 @@ from trioetcd.cli.files.errors import in_use
 from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.storage.etcd_files.source import SourceInUse
 
-T = TypeVar("T")
-
 _INTERVAL_SECONDS: Final = 0.05
 
 
 @contextmanager
-def when_free(enter: Callable[[], AbstractContextManager[T]], seconds: float) -> Iterator[T]:
+def when_free[T](enter: Callable[[], AbstractContextManager[T]], seconds: float) -> Iterator[T]:
     """Enter the context that `enter` returns, retrying for `seconds` (0 for no limit) while its files are locked.
 
     Raises `DirectoryInUse` or `SourceInUse` on timeout.
@@ -29,7 +27,7 @@ def when_free(enter: Callable[[], AbstractContextManager[T]], seconds: float) ->
         yield trio.run(_enter, stack, enter, seconds or inf)
 
 
-async def _enter(stack: ExitStack, enter: Callable[[], AbstractContextManager[T]], seconds: float) -> T:
+async def _enter[T](stack: ExitStack, enter: Callable[[], AbstractContextManager[T]], seconds: float) -> T:
     deadline = trio.current_time() + seconds
     has_warned = False
     while True:

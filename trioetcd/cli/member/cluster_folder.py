@@ -17,7 +17,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
@@ -32,8 +32,6 @@ from trioetcd.config.values import expanded
 from trioetcd.config.yaml_nodes import replace_scalars
 from trioetcd.storage.disk.durability import make_durable
 from trioetcd.util import file_checks
-
-T = TypeVar("T")
 
 _LOCATION: Final = "trioetcd-location"
 _WRITTEN: Final = ("data-dir", "wal-dir", "log-outputs", "audit-log")
@@ -234,7 +232,7 @@ def _real(path: Path) -> Path:
     return _within_reach(file_checks.real_path, path) or _real(path.parent) / path.name
 
 
-def _within_reach(query: Callable[[Path], T], path: Path) -> T | None:
+def _within_reach[T](query: Callable[[Path], T], path: Path) -> T | None:
     try:
         return query(path)
     except OSError as error:

@@ -165,7 +165,7 @@ def _read_ps() -> Iterator[Process]:
     command = ["ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
     try:
         listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout  # noqa: S603 # a constant
-    except (OSError, subprocess.CalledProcessError):  # as on Windows; only the child itself is then known
+    except OSError, subprocess.CalledProcessError:  # as on Windows; only the child itself is then known
         return
     for pid, parent, group, state in map(str.split, listing.splitlines()):
         yield Process(int(pid), int(parent), int(group), state.startswith("Z"))

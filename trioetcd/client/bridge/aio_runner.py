@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import math
-import sys
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext, suppress
@@ -271,7 +269,7 @@ def _start(context: _Connect) -> tuple[Runner, _Connect]:
 
 
 @asynccontextmanager
-async def open_client(
+async def open_client[R](
     context: _Connect,
     facade: Callable[[Runner, Handle[trio_api.Client]], R],
 ) -> AsyncIterator[R]:
@@ -433,15 +431,6 @@ class LeaseBase(LeaseFacade[Runner]):
     def lost(self) -> Loss:
         """An event that is set if the lease is lost."""
         return Loss(self.runner, self._handle)
-
-
-def returns_coroutine(function: F) -> F:
-    """Make `inspect.iscoroutinefunction` accept a plain function, so that mocks and frameworks await its result."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:  # since 3.11, an instruction creates a coroutine, and this flag only describes the code
-        function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
-    return function
 
 
 class NamedLockBase(NamedLockFacade[Runner, AbstractAsyncContextManager[object]], Resumable):

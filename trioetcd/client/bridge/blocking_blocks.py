@@ -5,13 +5,12 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Generator
 from types import TracebackType
-from typing import Any, Generic, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from trioetcd.client.bridge.facade import BaseRunner, BlockRecord, Facade
 from trioetcd.client.bridge.thread import Hold
 from trioetcd.client.statements import GeneratorBlock, if_cut_short, tracked_exit
 
-T = TypeVar("T")
 R = TypeVar("R")
 
 
@@ -35,7 +34,7 @@ class Waiter(BaseRunner):
         """Raise the error of an interrupted outer block, or else TimeoutError."""
 
 
-class HoldBlock(Generic[T]):
+class HoldBlock[T]:
     """A block that enters and leaves a hold."""
 
     def __init__(self, runner: Waiter, hold: Hold[T], *, commits: bool = False) -> None:

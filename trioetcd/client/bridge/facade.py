@@ -11,8 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from types import GenericAlias
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar
+from typing import Any, ClassVar, Final, Self, TypeVar
 
 from trioetcd import client as trio_api
 from trioetcd.api import messages as m
@@ -26,9 +25,7 @@ from trioetcd.client.recipes.lock_attempt import Attempt
 from trioetcd.client.recipes.lock_state import Acquisition, Acquisitions, LockState
 from trioetcd.client.recipes.mirror import Contents
 
-T = TypeVar("T")
 R = TypeVar("R")
-C = TypeVar("C")
 
 
 @dataclass
@@ -124,7 +121,7 @@ class BaseRunner(ABC):
 RunnerT = TypeVar("RunnerT", bound=BaseRunner, covariant=True)  # noqa: PLC0105 # short, as every class names it
 
 
-class Facade(Generic[RunnerT, T]):
+class Facade[RunnerT: BaseRunner, T]:
     """Wraps one object of the Trio client."""
 
     _survives_fork: ClassVar[bool] = False
@@ -134,7 +131,7 @@ class Facade(Generic[RunnerT, T]):
     """The context manager that yielded this object, if dropping it would exit the block."""
 
     def __init__(self, runner: RunnerT, inner: Handle[T]) -> None:
-        self.runner = runner
+        self.runner: Final = runner
         self._handle = inner
 
     def __repr__(self) -> str:
@@ -155,12 +152,12 @@ class Facade(Generic[RunnerT, T]):
         return Handle(make(handle.value), recreate=partial(self._derive, make), hold=handle.hold)
 
 
-def unwrapped(_: BaseRunner, handle: Handle[T]) -> T:
+def unwrapped[T](_: BaseRunner, handle: Handle[T]) -> T:
     """Return the wrapped value itself, which needs no facade because it has no async methods."""
     return handle.value
 
 
-class Stream(Facade[RunnerT, Any], Generic[RunnerT, T]):
+class Stream[RunnerT: BaseRunner, T](Facade[RunnerT, Any]):
     """Wraps an async iterator that has the methods `wait_ready` and `next_nowait`.
 
     The Trio thread only waits for items, and the caller's thread takes them from the iterator's own buffer. No item is
@@ -196,9 +193,6 @@ class _Listing(threading.local):
 
 class MirrorFacade(Facade[RunnerT, trio_api.Mirror[V, K]], TextMapping[V, K]):
     """A mirror that any thread can read."""
-
-    if not TYPE_CHECKING:  # `Generic` would refuse `Mirror[Settings]`, because type variables have defaults from 3.13
-        __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(self, runner: RunnerT, inner: Handle[trio_api.Mirror[V, K]]) -> None:
         super().__init__(runner, inner)
@@ -285,7 +279,7 @@ class LockBase(Facade[RunnerT, Ownership]):
         return LossFacade(self.runner, self._handle.part("lease")).is_set()
 
 
-class ThreadAcquisition(Acquisition, Generic[C]):
+class ThreadAcquisition[C](Acquisition):
     """An acquisition that has a hold in the Trio thread. That keeps the client open, even if nothing else does.
 
     Attributes:
@@ -347,7 +341,7 @@ class ThreadAcquisition(Acquisition, Generic[C]):
         self._has_ended = True
 
 
-class NamedLockFacade(Facade[RunnerT, trio_api.NamedLock], Generic[RunnerT, C]):
+class NamedLockFacade[RunnerT: BaseRunner, C](Facade[RunnerT, trio_api.NamedLock]):
     """A reusable lock. Each acquisition is a hold in the Trio thread, so `release` works from any thread or task."""
 
     def __init__(self, runner: RunnerT, inner: Handle[trio_api.NamedLock]) -> None:

@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -36,8 +36,6 @@ from trioetcd.client.bridge.thread_lookups import ThreadPerLookup
 from trioetcd.client.misuse import unguarded
 from trioetcd.client.result import CLOSED, Result, wait_any
 from trioetcd.client.transport import tracing
-
-T = TypeVar("T")
 
 _JOIN_SECONDS: Final = 1.0
 _EVICTION_SECONDS: Final = 5.0
@@ -51,7 +49,7 @@ _PATCHERS: Final = {
 """For each library: a module, its function that reports a patch, and its name for the patch of threads."""
 
 
-class Work(Generic[T]):
+class Work[T]:
     """One call of an async function in the Trio thread."""
 
     def __init__(self, thread: TrioThread, function: Callable[[], Awaitable[T]], *, has_deadline: bool = False) -> None:
@@ -126,7 +124,7 @@ class _BlockFailed(Exception):
     """Raised inside a context whose block failed in the caller's thread."""
 
 
-class Hold(Work[None], Generic[T]):
+class Hold[T](Work[None]):
     """An async context manager that stays entered while another thread runs its block.
 
     Attributes:
@@ -241,7 +239,7 @@ class Hold(Work[None], Generic[T]):
             raise _BlockFailed
 
 
-class Handle(Generic[T]):
+class Handle[T]:
     """Holds an object that belongs to a Trio thread, and replaces it after `fork`, which does not copy threads.
 
     The child keeps the inherited object referenced, so that no finalizer touches sockets shared with the parent.

@@ -203,7 +203,7 @@ class History:
             async with aclosing(await self._open_watch(request, requests_progress=True)) as watch:
                 with trio.move_on_after(_SILENCE_SECONDS) as silence:
                     await watch.next_response()
-        except (Compacted, Unavailable):
+        except Compacted, Unavailable:
             return False  # the replay reports such a failure if it lasts
         return silence.cancelled_caught
 

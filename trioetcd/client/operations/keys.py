@@ -5,24 +5,18 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, KeysView, Mapping
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar, overload
+from typing import Any, Final, Protocol, TypeVar, overload
 
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import signed_lease_id
 from trioetcd.client.operations.values import V
 
 T = TypeVar("T")
-E = TypeVar("E", bound=IntEnum)
 
 Text = bytes | str
 """A key or a value. A `str` is encoded as UTF-8."""
 
-if TYPE_CHECKING:
-    import typing_extensions
-
-    K = typing_extensions.TypeVar("K", bound=Text, default=str)  # the type of a mirror's keys
-else:
-    K = TypeVar("K")
+K = TypeVar("K", bound=Text, default=str)  # the type of a mirror's keys
 AnyText = TypeVar("AnyText", str, bytes, Text)
 """Unlike `K`, it makes a subclass such as a `StrEnum` count as `str`."""
 
@@ -70,7 +64,7 @@ def to_int(number: int, name: str) -> int:
     return number or 0
 
 
-def to_enum(member: E, kind: type[E]) -> E:
+def to_enum[E: IntEnum](member: E, kind: type[E]) -> E:
     """Validate an enum argument. Raises TypeError unless it is an enum member or an integer."""
     given: object = member
     if not isinstance(given, int):
@@ -112,7 +106,7 @@ def key_range(key: Text, *, prefix: bool, range_end: Text | None) -> tuple[bytes
     return start, b"" if range_end is None else to_bytes(range_end)
 
 
-class TextMapping(Mapping[Any, V], Generic[V, K]):  # with `K` keys, mypy would reject `b"key" in mapping`
+class TextMapping[V = bytes, K: Text = str](Mapping[Any, V]):  # with `K` keys, mypy would reject `b"key" in mapping`
     """A mapping whose keys may be given as text or as bytes."""
 
     @abstractmethod
@@ -139,7 +133,7 @@ class TextMapping(Mapping[Any, V], Generic[V, K]):  # with `K` keys, mypy would 
             return default
 
 
-class TextDict(dict[K, V], Generic[V, K]):
+class TextDict[V = bytes, K: Text = str](dict[K, V]):
     """A dictionary whose keys all have one type, and may be looked up as text or as bytes."""
 
     def __contains__(self, key: object) -> bool:

@@ -7,24 +7,16 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import UnionType
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, Protocol, cast, get_args, get_origin
+from typing import Annotated, Any, ClassVar, Protocol, TypeVar, cast, get_args, get_origin
 
 from trioetcd.api import messages as m
 from trioetcd.client.errors import InvalidValue
 from trioetcd.client.operations.type_aliases import without_aliases
 from trioetcd.util.caches import lru_cache_of_any
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    # It has no bound, because applications pass on type variables of their own.
-    V = TypeVar("V", default=bytes)  # so that `Mirror` still means `Mirror[bytes]`; `typing` has defaults from 3.13
-    P = TypeVar("P", default=m.KeyValue)
-else:
-    from typing import TypeVar
-
-    V = TypeVar("V")
-    P = TypeVar("P")
+# It has no bound, because applications pass on type variables of their own.
+V = TypeVar("V", default=bytes)  # so that `Mirror` still means `Mirror[bytes]`
+P = TypeVar("P", default=m.KeyValue)
 
 
 class Dataclass(Protocol):
@@ -54,7 +46,7 @@ of such records takes about 15 times longer to check.
 
 
 @dataclass(frozen=True, slots=True)
-class Pair(Generic[V]):
+class Pair[V = bytes]:
     """A key with its decoded value, from `Client.scan`. The other attributes are those of `m.KeyValue`."""
 
     key: bytes
@@ -81,7 +73,7 @@ def encode_value(value: object, value_type: object = None) -> bytes:
     return json_values.encode(value, None if _is_raw(value_type) else value_type)
 
 
-def decode_value(pair: m.KeyValue, value_type: type[V] | None) -> V:
+def decode_value[V = bytes](pair: m.KeyValue, value_type: type[V] | None) -> V:
     """Return the value of a pair from `get` or a watch as a `value_type`. Raises InvalidValue."""
     if value_type is None:
         return cast("V", pair.value)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
-from typing import TypeVar
 
 import trio
 
@@ -25,8 +24,6 @@ from trioetcd.client.operations.namespace import GuardKey
 from trioetcd.client.operations.txn import delete_op, mod_revision_of, put_op, txn_op, txn_request
 from trioetcd.client.operations.values import V, Value, check_value_type, decode_value, encode_value
 from trioetcd.client.recipes.deletions import revision_of
-
-T = TypeVar("T")
 
 
 class Transaction:

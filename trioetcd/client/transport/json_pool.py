@@ -125,7 +125,7 @@ class JsonPool:
         self._probed = None if idle is None else probed
         try:
             return await self._call_on(connection, method, request, token)
-        except (trio.Cancelled, ServerSilent):  # no write may be sent on the member's other connections either
+        except trio.Cancelled, ServerSilent:  # no write may be sent on the member's other connections either
             await self.avoid_member(connection.member_id)
             raise
         finally:

@@ -182,7 +182,7 @@ class MemberSearch:
 async def _send(send: Send, method: Method, request: object, token: str | None) -> Any:
     try:
         return await send(method, request, token)
-    except (EtcdError, NoGrpc):
+    except EtcdError, NoGrpc:
         raise
     except Exception as error:  # `send` may dial, and a caller's `open_stream` can raise anything
         LOGGER.debug("cannot check the member of a watch: %r", error)

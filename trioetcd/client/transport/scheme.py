@@ -32,7 +32,7 @@ async def refuse_wrong_scheme(endpoint: Endpoint, open_stream: OpenStream, *, se
             async with await open_stream(endpoint._replace(tls=False)) as stream:
                 await stream.send_all(_REQUEST if endpoint.tls else _client_hello())
                 response = bytes(await stream.receive_some())
-        except (OSError, trio.BrokenResourceError):
+        except OSError, trio.BrokenResourceError:
             return  # neither scheme works; the server may be starting
     if endpoint.tls and response.startswith(b"HTTP/") and response[8:12] != _BAD_REQUEST:
         raise WrongScheme("the server does not use TLS: use http://, not https://")

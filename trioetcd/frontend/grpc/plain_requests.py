@@ -125,7 +125,7 @@ class _PlainCall(TaskCall):
             try:
                 await self._respond(exchange)
                 is_error = self._stream.is_refused
-            except (HttpError, trio.BrokenResourceError):  # an interrupted stream or a malformed request
+            except HttpError, trio.BrokenResourceError:  # an interrupted stream or a malformed request
                 is_error = False
                 self._session.connection.reset(self._stream, ErrorCode.INTERNAL_ERROR)
             nursery.cancel_scope.cancel()

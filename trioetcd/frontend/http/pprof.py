@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import gzip
 from collections.abc import Iterable, Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 from urllib.parse import parse_qs
 
 from trioetcd.api.proto_codec import encode
@@ -30,7 +30,6 @@ _INDEX: Final = b"""/debug/pprof/profile?seconds=30   CPU profile: go tool pprof
 /debug/pprof/cmdline              the command line
 /debug/tasks                      every task of the member, in place of goroutines
 """
-Row = TypeVar("Row")
 
 _PERIOD_NANOSECONDS: Final = int(PERIOD_SECONDS * 1e9)
 
@@ -146,7 +145,7 @@ def encode_profile(stacks: Mapping[tuple[CodeLocation, ...], int], *, seconds: i
     return gzip.compress(encode(profile), compresslevel=1)
 
 
-class _Table(Generic[Row]):
+class _Table[Row]:
     """Assigns indexes to distinct values in order of first use."""
 
     def __init__(self, *rows: Row) -> None:

@@ -7,11 +7,9 @@ import os
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
-
-StreamT = TypeVar("StreamT", bound=trio.abc.Stream)
 
 _FATAL_ERRNOS: Final = {errno.EBADF, errno.EFAULT, errno.EINVAL, errno.ENOTSOCK, errno.EOPNOTSUPP}
 """Errors from `accept` that mean the listener itself is broken.
@@ -21,7 +19,9 @@ All others are transient, such as resource exhaustion, an early disconnect or a 
 _PAUSE_SECONDS: Final = 0.1
 
 
-async def accept(listener: trio.abc.Listener[StreamT], *, report: Callable[[OSError], object]) -> StreamT:
+async def accept[StreamT: trio.abc.Stream](
+    listener: trio.abc.Listener[StreamT], *, report: Callable[[OSError], object]
+) -> StreamT:
     """Return the next connection. Transient errors are reported and retried; listener errors are raised.
 
     `trio.serve_listeners` only retries on resource exhaustion, and raises if a client disconnects early.

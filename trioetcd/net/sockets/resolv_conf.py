@@ -48,7 +48,7 @@ def system_config() -> ResolverConfig:
     """Read the current settings. As in every resolver, a file that cannot be read counts as empty."""
     try:
         text = _from_registry() if sys.platform == "win32" else RESOLV_CONF.read_text("utf-8", "replace")
-    except (OSError, dns.resolver.NoResolverConfiguration):
+    except OSError, dns.resolver.NoResolverConfiguration:
         text = ""
     return parse_config(text, host_name=socket.gethostname())
 

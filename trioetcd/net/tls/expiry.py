@@ -132,7 +132,7 @@ def _parse_all(file: NamedFile, read: ReadFile) -> Iterator[Certificate]:
     for block in read_certificates(file, read):
         try:
             yield parse_certificate(ssl.PEM_cert_to_DER_cert(block))
-        except (TlsFailure, ValueError):  # monitoring must not reject a file that works; the remote side reports it
+        except TlsFailure, ValueError:  # monitoring must not reject a file that works; the remote side reports it
             continue
 
 

@@ -5,19 +5,17 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import BadFile, Premature
 
-T = TypeVar("T")
-
 _RETRY_SECONDS: Final = 60.0
 
 
-class Reloaded(Generic[T]):
+class Reloaded[T]:
     """Caches the result of `make` until one of the files changes.
 
     If rebuilding fails, for example because a new certificate was written before its key, the previous value stays in

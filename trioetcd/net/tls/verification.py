@@ -186,7 +186,7 @@ def weakness(certificate: crypto.X509, *, is_root: bool = False) -> str | None:
     """Describe a key or signature that is too weak, or return None. A root's own signature does not matter."""
     try:
         key, algorithm = certificate.get_pubkey(), certificate.get_signature_algorithm().decode()
-    except (crypto.Error, ValueError):
+    except crypto.Error, ValueError:
         return _describe(certificate, "uses an unknown algorithm; reissue it with RSA, ECDSA or Ed25519")
     if key.bits() < (minimum := _KEY_BITS_MIN.get(key.type(), 0)):
         return _describe(certificate, f"has a {key.bits()}-bit key; reissue it with a key of at least {minimum} bits")

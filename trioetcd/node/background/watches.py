@@ -63,7 +63,7 @@ class WatchCatchUp(CatchUpListener):
             return False  # the hub wakes this task for the store that replaces it
         try:
             return await run_slices(self._hub.catch_up_slices(lane=lane, refused=self._refused), has_priority=True)
-        except (EngineClosed, StoreUnloaded):
+        except EngineClosed, StoreUnloaded:
             return True  # a snapshot replaced the store, so retry on the new one
         finally:
             if self._refused:

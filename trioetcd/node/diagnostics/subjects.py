@@ -27,7 +27,7 @@ def subject_of(message: object, *, complete: bool = False) -> dict[str, Any]:
     return _Describer(complete=complete).message(message)
 
 
-def truncate(text: AnyStr) -> AnyStr:
+def truncate[AnyStr: (bytes, str)](text: AnyStr) -> AnyStr:
     """Limit the length of client-supplied text in a log."""
     if len(text) <= _LENGTH_MAX:
         return text

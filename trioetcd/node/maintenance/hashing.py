@@ -36,7 +36,7 @@ async def hash_keys(machine: StateMachine, revision: int, *, for_clients: bool =
             store = machine.store
             compute = store.compaction_hashes.for_revision if for_clients else partial(hash_in_slices, store)
             return await run_slices(compute(revision))
-        except (EngineClosed, RevisionUnwritten):
+        except EngineClosed, RevisionUnwritten:
             await trio.lowlevel.checkpoint()
 
 

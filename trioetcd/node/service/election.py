@@ -43,7 +43,7 @@ class ElectionService:
                 if kv is not None and kv.value != request.value:
                     await self._proclaim(place.key, place.revision, lease, request.value, context)
                 exists = is_first or await self._queues.wait_turn(place, context) is not None
-            except (trio.Cancelled, ApiError):
+            except trio.Cancelled, ApiError:
                 await self._queues.leave(place, context)
                 raise
         if not exists:
@@ -75,7 +75,7 @@ class ElectionService:
             header = await self._queues.delete(leader.key, leader.rev, context)
         return m.ResignResponse(header=header)
 
-    async def observe(self, request: m.LeaderRequest, context: CallContext) -> AsyncGenerator[m.LeaderResponse, None]:
+    async def observe(self, request: m.LeaderRequest, context: CallContext) -> AsyncGenerator[m.LeaderResponse]:
         """Yield the current leader's value, then every later leader and value, in order.
 
         Updates are skipped only if they are compacted before delivery. The stream runs until an error occurs.

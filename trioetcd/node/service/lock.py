@@ -38,7 +38,7 @@ class LockService:
                 return m.LockResponse(header=header, key=place.key)
             try:
                 seen = await self._queues.wait_turn(place, context)
-            except (trio.Cancelled, ApiError):
+            except trio.Cancelled, ApiError:
                 await self._queues.leave(place, context)
                 raise
         if seen is None:

@@ -20,7 +20,7 @@ _PRESENT: Final = 0
 
 async def observe_queue(
     queues: KeyQueues, kv: KvService, prefix: bytes, context: CallContext
-) -> AsyncGenerator[tuple[int, m.KeyValue], None]:
+) -> AsyncGenerator[tuple[int, m.KeyValue]]:
     """Yield (revision, first key) on every change, indefinitely. Use with `aclosing`."""
     revision = _PRESENT
     while True:

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Final, Generic, TypeVar, cast
+from typing import Final, cast
 
 import trio
 
 from trioetcd.node.protocols import ForwardFailed
 from trioetcd.scheduling.waiters import Parked
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-
 _REQUEST_ITEMS_MAX: Final = 3000  # an item has at most 21 bytes, so a request fits into `leases.BODY_BYTES_MAX`
 
 
-class Batcher(Generic[K, V]):
+class Batcher[K: Hashable, V]:
     """Keeps one batch in flight to each leader. Items that arrive meanwhile share the next one.
 
     An item never joins the batch in flight, even if that has an equal item, so no result is older than its call.

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterator, Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from trioetcd.scheduling.fairness.flows import Client, Flow
 
-T = TypeVar("T")
 
-
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """A FIFO queue for each flow, in round-robin order. The consumer decides how many items make a turn."""
 
     def __init__(self) -> None:

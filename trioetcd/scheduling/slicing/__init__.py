@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
@@ -52,7 +52,7 @@ class SliceBudget:
         return (size.keys - self.keys) // 4 + size.records - self.records + (size.size_bytes - self.size_bytes) // 2048
 
 
-class Unfinished(Generic[T]):
+class Unfinished[T]:
     """Work that needs more slices. Dropping it closes the generator, which releases its resources."""
 
     __slots__ = ("slices",)
@@ -61,7 +61,7 @@ class Unfinished(Generic[T]):
         self.slices = slices
 
 
-def first_slice(slices: Slices[T]) -> T | Unfinished[T]:
+def first_slice[T](slices: Slices[T]) -> T | Unfinished[T]:
     """Run one slice, and return the result if the work is complete."""
     try:
         next(slices)
@@ -71,7 +71,7 @@ def first_slice(slices: Slices[T]) -> T | Unfinished[T]:
     return Unfinished(slices)
 
 
-def run_to_completion(slices: Generator[object, None, T]) -> T:
+def run_to_completion[T](slices: Generator[object, None, T]) -> T:
     """Run all slices and return the result, for callers that need not yield to an event loop."""
     while True:
         try:
@@ -81,6 +81,6 @@ def run_to_completion(slices: Generator[object, None, T]) -> T:
             return result
 
 
-def complete(result: T | Unfinished[T]) -> T:
+def complete[T](result: T | Unfinished[T]) -> T:
     """Run any remaining slices and return the result."""
     return run_to_completion(result.slices) if isinstance(result, Unfinished) else result

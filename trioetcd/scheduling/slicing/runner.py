@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from contextlib import closing
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
 from trioetcd.scheduling.fairness.lock import FairLock
-
-T = TypeVar("T")
 
 _request_lock: Final[trio.lowlevel.RunVar[FairLock]] = trio.lowlevel.RunVar("large request lock")
 _priority_lock: Final[trio.lowlevel.RunVar[FairLock]] = trio.lowlevel.RunVar("priority slice lock")
@@ -29,13 +27,13 @@ def _slice_lock(lock: trio.lowlevel.RunVar[FairLock] = _request_lock) -> FairLoc
         return lock.get()
 
 
-async def next_slice(slices: Iterator[T]) -> T | None:
+async def next_slice[T](slices: Iterator[T]) -> T | None:
     """Return the next item, computed in its own event loop iteration, or None when exhausted."""
     async with _slice_lock():
         return next(slices, None)
 
 
-async def run_slices(slices: Generator[Any, None, T], *, has_priority: bool = False) -> T:
+async def run_slices[T](slices: Generator[Any, None, T], *, has_priority: bool = False) -> T:
     """Run a generator one slice per event loop iteration and return its result. Always closes the generator.
 
     `has_priority` is for work that the member runs once on behalf of all clients. It does not queue behind requests.

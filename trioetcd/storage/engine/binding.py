@@ -38,7 +38,7 @@ def require_leveldb() -> None:
     if plyvel is None:
         raise StartRefused(
             "a data directory needs LevelDB, which is not available here; install trioetcd on Linux or macOS with "
-            "Python 3.12 to 3.14, or build the plyvel package (see docs/INSTALLATION.md)"
+            "Python 3.14, or build the plyvel package (see docs/INSTALLATION.md)"
         )
 
 

@@ -78,7 +78,7 @@ def find_damaged_table(directory: Path, key: bytes) -> str | None:
     """
     try:
         tables = manifest_of(directory).tables
-    except (LevelDamage, OSError):
+    except LevelDamage, OSError:
         return None
     left_bytes = _SEARCHED_BYTES_MAX
     for table in sorted(tables, key=lambda table: (table.largest < key, table.smallest)):

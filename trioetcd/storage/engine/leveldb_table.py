@@ -57,7 +57,7 @@ def find_fault(path: Path) -> str | None:
             _check_block(data, offset, size)
     except Broken as broken:
         return str(broken)
-    except (IndexError, VarintOverflow):
+    except IndexError, VarintOverflow:
         return "its index cannot be read"
     return None
 

@@ -52,7 +52,7 @@ def intact_snapshots(directory: Path) -> Iterator[V2Snapshot]:
             snapshot = decode(RaftSnapshot, file.data)
             if google_crc32c.value(file.data) == file.crc and (metadata := snapshot.metadata) is not None:
                 yield V2Snapshot(metadata.index, json.loads(snapshot.data or b"{}"), metadata.term, metadata.conf_state)
-        except (ProtoError, ValueError):
+        except ProtoError, ValueError:
             continue
 
 

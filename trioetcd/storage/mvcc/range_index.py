@@ -10,12 +10,9 @@ Identical ranges share one entry, however many watchers they have.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class _Node(Generic[T]):
+class _Node[T]:
     __slots__ = ("end", "end_max", "height", "left", "members", "right", "span", "start")
 
     def __init__(self, start: bytes, end: bytes) -> None:
@@ -27,7 +24,7 @@ class _Node(Generic[T]):
         self.end_max = end  # in this subtree
 
 
-class RangeIndex(Generic[T]):
+class RangeIndex[T]:
     """A set of (range, member) pairs. A range is [start, end), and an end of None is unbounded."""
 
     def __init__(self) -> None:
@@ -82,7 +79,7 @@ class RangeIndex(Generic[T]):
         return found
 
 
-def _with(root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
+def _with[T](root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
     """Insert a node, and return the subtree's new root."""
     if root is None:
         return node
@@ -93,7 +90,7 @@ def _with(root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
     return _balanced(root)
 
 
-def _without(root: _Node[T] | None, node: _Node[T]) -> _Node[T] | None:
+def _without[T](root: _Node[T] | None, node: _Node[T]) -> _Node[T] | None:
     """Remove a node, and return the subtree's new root."""
     assert root is not None, f"the range {node.span} is not in the tree"
     if root is node:
@@ -111,7 +108,7 @@ def _without(root: _Node[T] | None, node: _Node[T]) -> _Node[T] | None:
     return _balanced(root)
 
 
-def _balanced(root: _Node[T]) -> _Node[T]:
+def _balanced[T](root: _Node[T]) -> _Node[T]:
     """Restore the invariants after a change in one child, and return the subtree's new root."""
     tilt, left, right = _update(root), root.left, root.right
     if tilt < -1 and left is not None:
@@ -125,7 +122,7 @@ def _balanced(root: _Node[T]) -> _Node[T]:
     return root
 
 
-def _rotate_left(root: _Node[T]) -> _Node[T]:
+def _rotate_left[T](root: _Node[T]) -> _Node[T]:
     child = root.right
     assert child is not None
     root.right, child.left = child.left, root
@@ -134,7 +131,7 @@ def _rotate_left(root: _Node[T]) -> _Node[T]:
     return child
 
 
-def _rotate_right(root: _Node[T]) -> _Node[T]:
+def _rotate_right[T](root: _Node[T]) -> _Node[T]:
     child = root.left
     assert child is not None
     root.left, child.right = child.right, root
@@ -143,7 +140,7 @@ def _rotate_right(root: _Node[T]) -> _Node[T]:
     return child
 
 
-def _update(node: _Node[T]) -> int:
+def _update[T](node: _Node[T]) -> int:
     """Recompute a node from its children, and return how much higher the right child is than the left."""
     end_max, left_height, right_height = node.end, 0, 0
     if (left := node.left) is not None:

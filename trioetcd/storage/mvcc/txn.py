@@ -214,7 +214,9 @@ def _holds_for_range(reader: Reader, compare: m.Compare, position: int) -> Slice
         is_empty = yield from reader.is_empty(key, end, position)
         return _holds_for_missing(compare) if is_empty else _holds(compare, _EXISTING)
     operands = repeat(getattr(compare, field) or getattr(_ZERO, field))
-    result = yield from reader.all_match(key, end, position, field, lambda found: all(map(holds, found, operands)))
+    result = yield from reader.all_match(
+        key, end, position, field, lambda found: all(map(holds, found, operands, strict=False))
+    )
     return _holds_for_missing(compare) if result is None else result
 
 

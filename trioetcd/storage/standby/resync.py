@@ -84,6 +84,6 @@ def _is_readable(key: bytes, value: bytes) -> bool:
         if key.startswith(prefix):
             try:
                 decode(value)
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 return False
     return True

@@ -65,7 +65,7 @@ def _find_witness(data: bytes, offset: int, end_of_data: int, seed: int) -> int 
             continue
         try:
             record = decode_record(data, candidate, seed=seed, previous=None)
-        except (RecordInvalid, ValueError):
+        except RecordInvalid, ValueError:
             continue
         if offset < record.durable <= candidate:
             return candidate

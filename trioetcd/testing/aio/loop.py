@@ -156,8 +156,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         """Replace asyncio's own factories by their equivalents for `Task`."""
         if factory is None:
             factory = _make_task
-        elif factory is vars(asyncio).get("eager_task_factory"):  # new in Python 3.12
-            factory = vars(asyncio)["create_eager_task_factory"](Task)
+        elif factory is asyncio.eager_task_factory:
+            factory = asyncio.create_eager_task_factory(Task)
         super().set_task_factory(factory)
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:

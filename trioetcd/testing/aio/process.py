@@ -178,7 +178,7 @@ class Process:
     async def _live(self, run: Run) -> None:
         try:
             await self._main()
-        except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
+        except asyncio.CancelledError, GeneratorExit, KeyboardInterrupt:
             raise
         except BaseException as error:  # also SystemExit, and the errors of `pytest.fail`
             if self._loop.is_ending and not isinstance(error, SystemExit):

@@ -17,15 +17,13 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 from trioetcd.client.result import CLOSED
 from trioetcd.testing.aio.loop import VirtualLoop
 from trioetcd.testing.aio.process import separate_task_lists
 from trioetcd.testing.aio.runs import Run
 from trioetcd.testing.time_limit import asyncio_stacks
-
-T = TypeVar("T")
 
 _ANYIO: Final = None if find_spec("anyio") is None else import_module("anyio")
 _TO_THREAD: Final = _ANYIO and import_module("anyio.to_thread")
@@ -43,7 +41,7 @@ class StillRunning(TimeoutError):
     """A program did not end. The message shows where its tasks waited."""
 
 
-class Program(Generic[T]):
+class Program[T]:
     def __init__(self, loop: VirtualLoop, main: Coroutine[Any, Any, T]) -> None:
         self._loop = loop
         self._main: asyncio.Task[T] = loop.create_task(main)

@@ -16,7 +16,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor, InterpreterPoolExecutor, ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache, partial
 from random import Random
@@ -28,7 +28,6 @@ from trioetcd.testing.aio.runs import OWNER, Run
 _CALL_SECONDS: Final = 0.001
 """The longest that a call takes on virtual time, besides its sleeps."""
 _REAL_SECONDS_MAX: Final = 10.0
-_INTERPRETER_POOLS: Final = getattr(concurrent.futures, "InterpreterPoolExecutor", ())  # new in Python 3.14
 
 
 class _Call(NamedTuple):
@@ -166,7 +165,7 @@ class Threads:
         try:
             if executor is None:
                 job = _in_daemon_thread(work)
-            elif isinstance(executor, ThreadPoolExecutor) and not isinstance(executor, _INTERPRETER_POOLS):
+            elif isinstance(executor, ThreadPoolExecutor) and not isinstance(executor, InterpreterPoolExecutor):
                 job = executor.submit(work)
             else:  # it may pickle the function
                 job = executor.submit(function, *args)

@@ -14,7 +14,7 @@ from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanag
 from datetime import datetime
 from functools import partial, wraps
 from ipaddress import IPv4Address
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, TypeVar
 
 import trio
 
@@ -32,12 +32,11 @@ from trioetcd.testing.simulation import seeded_scheduler
 from trioetcd.testing.virtual import VirtualEtcd
 
 T = TypeVar("T")
-P = ParamSpec("P")
 
 _FIRST_ADDRESS: Final = IPv4Address("127.1.0.1")
 
 
-def _call(
+def _call[**P, T](
     method: Callable[Concatenate[VirtualEtcd, P], Awaitable[T]],
 ) -> Callable[Concatenate[AioVirtualEtcd, P], Coroutine[Any, Any, T]]:
     @wraps(method)
@@ -47,7 +46,7 @@ def _call(
     return call
 
 
-def _block(
+def _block[**P, T](
     method: Callable[Concatenate[VirtualEtcd, P], AbstractAsyncContextManager[T]],
 ) -> Callable[Concatenate[AioVirtualEtcd, P], AbstractAsyncContextManager[T]]:
     @needs_with

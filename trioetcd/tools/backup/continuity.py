@@ -180,7 +180,7 @@ def _compare(earlier: Generation, later: Generation) -> Break:
     try:
         with earlier.keeping(), later.keeping():
             link = _compare_data(earlier, later)
-    except (_NoEvidence, WrongKey):  # a lost key must not prevent a restore from another generation
+    except _NoEvidence, WrongKey:  # a lost key must not prevent a restore from another generation
         return Break(earlier, Link.UNPROVEN, later)
     except BackupError as error:
         if _ends_within(earlier, later):

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import trio
 
@@ -31,8 +31,6 @@ from trioetcd.tools.standby.replicator import Replicator
 from trioetcd.tools.standby.snapshots import Position
 from trioetcd.tools.standby.source import SCAN_SECONDS, Runtime, Source, is_permanent
 from trioetcd.util.delays import DoublingDelay
-
-T = TypeVar("T")
 
 RETRY_SECONDS: Final = 1.0
 FENCED: Final = (
@@ -72,7 +70,7 @@ def is_fenced(status: m.StatusResponse) -> bool:
     return any("CORRUPT" in error for error in status.errors)
 
 
-async def retry(work: Callable[[], Awaitable[T]], report: Callable[[OSError], None]) -> T:
+async def retry[T](work: Callable[[], Awaitable[T]], report: Callable[[OSError], None]) -> T:
     """Repeat a request until the store accepts it."""
     delay = DoublingDelay(RETRY_SECONDS, _RETRY_SECONDS_MAX)
     while True:
@@ -145,7 +143,7 @@ class Recording:
                     with self._following:
                         await self._follow()
                 await retry(self._finish, self._note_store_error)
-        except (trio.Cancelled, EtcdError):
+        except trio.Cancelled, EtcdError:
             with trio.CancelScope(shield=True):
                 try:
                     await self._finish()

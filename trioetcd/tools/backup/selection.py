@@ -7,15 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from math import inf
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from trioetcd.storage.changes import Changes
 from trioetcd.tools.backup.archive import BackupError, WrongKey, format_time, generation_name
 from trioetcd.tools.backup.continuity import Link, breaks, furthest, is_one_source, overlapping
 from trioetcd.tools.backup.generation import Archive, Generation, Place
 from trioetcd.tools.backup.survey import Survey
-
-T = TypeVar("T")
 
 _CHOOSE: Final = "choose one with --generation"
 
@@ -45,7 +43,7 @@ def choose(
     return _choose_from(_survey(archive, number), target, warn)
 
 
-def with_chosen(
+def with_chosen[T](
     archive: Archive, target: Target, work: Callable[[Point], T], *, number: int | None, warn: Callable[[str], None]
 ) -> T:
     """Call `work` with each point that `choose` finds, until it does not raise `BackupError`."""
@@ -68,7 +66,7 @@ def describe_kept(number: int) -> str:
     )
 
 
-def _try_points(survey: Survey, target: Target, work: Callable[[Point], T], warn: Callable[[str], None]) -> T:
+def _try_points[T](survey: Survey, target: Target, work: Callable[[Point], T], warn: Callable[[str], None]) -> T:
     point, *spares = _choose_from(survey, target, warn)
     while True:
         try:

@@ -9,12 +9,9 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterator
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Creations(Generic[T]):
+class Creations[T]:
     """The watches that one stream has yet to confirm."""
 
     def __init__(self) -> None:

@@ -77,5 +77,5 @@ def _address_of(value: bytes) -> ProxyAddress | None:
         record: Any = json.loads(value)
         metadata = json.loads(record.get("Metadata") or "{}")
         return ProxyAddress(str(metadata.get("name", "")), str(record["Addr"]))
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return None

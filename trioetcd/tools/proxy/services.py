@@ -107,7 +107,7 @@ class ProxyServices:
 
     async def _range_stream(
         self, request: m.RangeRequest, context: CallContext
-    ) -> AsyncGenerator[m.RangeStreamResponse, None]:
+    ) -> AsyncGenerator[m.RangeStreamResponse]:
         """Use Range, which members older than etcd 3.7 also serve, and split its response as a member would."""
         whole = await self.range(request, context)
         kvs: list[m.KeyValue] = []

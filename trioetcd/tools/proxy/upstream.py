@@ -91,7 +91,7 @@ class Upstream:
             return await first_response(self._channel, attempt, wait, note=lambda _: None)
         raise ApiError.of(ErrorKind.TIMEOUT)
 
-    async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object, None]:
+    async def stream(self, rpc: Rpc, request: object, context: CallContext) -> AsyncGenerator[object]:
         """Forward a server-streaming call. Raises `ApiError`."""
         try:
             async with self._caller(rpc, context).stream(request) as messages:

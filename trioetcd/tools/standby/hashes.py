@@ -53,7 +53,7 @@ async def compare_hashes(source: Source, standby: Caller, align: Callable[[], Aw
         try:
             # Naming the compact revision would return the hash from before the compaction.
             ours = await call(standby, m.HashKVRequest(revision if revision > compacted else 0), SCAN_SECONDS)
-        except (Compacted, FutureRevision):
+        except Compacted, FutureRevision:
             continue
         if _scope_of(ours) != (revision, compacted):
             continue

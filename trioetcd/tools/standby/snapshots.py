@@ -74,7 +74,7 @@ def read_members(path: Path) -> Roster | None:
         return roster_in(source.database)
 
 
-def read_stream(path: Path) -> Generator[bytes, None, None]:
+def read_stream(path: Path) -> Generator[bytes]:
     """Convert a snapshot to the engine stream of a resync. Leases lose their remaining TTLs, as in `make_standby`."""
     with open_source(path) as source:
         yield from write_pairs(

@@ -241,7 +241,7 @@ def test_a_jwt_or_a_certificate_names_the_caller(tmp_path: Path):
 
     for words in (["ca"], ["client", "cy"]):
         assert CliRunner().invoke(main, ["cert", *words, f"--dir={tmp_path}"]).exit_code == 0
-    certificate, token = str(tmp_path / "cy.pem"), jwt.encode({"username": "ada"}, "k" * 32)
+    certificate, token = str(tmp_path / "cy.pem"), jwt.encode({"username": "ada"}, jwt.Key.from_secret("k" * 32))
     assert name(certificate=certificate) == "cy"
     assert name(certificate=certificate, credentials=("bob", "")) == "bob"
     assert name(certificate=certificate, token=token) == "ada"

@@ -21,10 +21,10 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     def line(left: str, middle: str, right: str) -> str:
         return left + middle.join("─" * width for width in widths) + right
 
-    rendered = [line("┌", "┬", "┐"), "│" + "│".join(map(_centered, titles, widths)) + "│"]
+    rendered = [line("┌", "┬", "┐"), "│" + "│".join(map(_centered, titles, widths, strict=True)) + "│"]
     if rows:
         rendered.append(line("├", "┼", "┤"))
-        rendered += ["│" + "│".join(map(_right, row, widths)) + "│" for row in rows]
+        rendered += ["│" + "│".join(map(_right, row, widths, strict=True)) + "│" for row in rows]
     return "\n".join([*rendered, line("└", "┴", "┘")])
 
 
