@@ -23,6 +23,7 @@ import sys
 from collections import Counter
 from concurrent.futures import Executor, ProcessPoolExecutor
 from functools import partial
+from multiprocessing import get_context
 
 import structlog
 
@@ -182,7 +183,8 @@ def main():
         if arguments.root_password:
             return int(bool(sample_root_password(suites, arguments)))
         return int(bool(sample(InProcess(), suites, arguments, arguments.release or PREVIOUS)))
-    with ProcessPoolExecutor(arguments.jobs, initializer=prepare_worker) as pool:
+    forking = get_context("fork")  # workers that start in another way cannot import a package's `__main__`
+    with ProcessPoolExecutor(arguments.jobs, forking, initializer=prepare_worker) as pool:
         check = partial(compare, release=arguments.release or PREVIOUS) if arguments.compare else enumerate_all
         if arguments.root_password:
             check = partial(compare_root_password, letters=arguments.states)

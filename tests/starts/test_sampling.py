@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from argparse import Namespace
 
 import pytest
 
 from tests.harness.releases import PREVIOUS
+from tests.harness.servers import REPOSITORY
 from tests.starts import __main__ as starts
 from tests.starts import table
 from tests.starts.cases import SUITES, Case, cases_of
@@ -76,3 +79,10 @@ def test_only_a_complete_run_of_a_suite_gives_it_a_new_title(path, monkeypatch):
     starts.enumerate_all(starts.InProcess(), [mixed], 1)
     assert re.findall(r"member runs (\S+)\.", path.read_text()) == [PREVIOUS, "0.7.0", "0.7.0"]
     assert table.read_table()[next(cases_of(mixed))] == "++."
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_a_case_runs_in_a_worker_process():
+    options = ["--suite", "busy", "--every", "100000", "--jobs", "1", "--root-password"]  # which records nothing
+    subprocess.run([sys.executable, "-m", "tests", "starts", *options], cwd=REPOSITORY, check=True)
