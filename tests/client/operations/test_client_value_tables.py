@@ -14,7 +14,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, NewType
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
 
 import attrs
 import msgspec
@@ -27,6 +27,8 @@ from trioetcd.client import InvalidValue, decode_value
 from trioetcd.client.operations.values import encode_value
 
 BY_NAME = {"__eq__": lambda self, other: self.name == other.name, "__hash__": lambda self: hash(self.name)}
+
+T = TypeVar("T")
 
 
 def read(data, kind):
@@ -74,11 +76,11 @@ FIELDS = {
 
 
 @dataclass
-class Envelope[T]:
+class Envelope(Generic[T]):  # noqa: UP046 # programs use both forms
     content: T
 
 
-class Box[T](pydantic.BaseModel):
+class Box(pydantic.BaseModel, Generic[T]):  # noqa: UP046 # likewise
     content: T
 
 

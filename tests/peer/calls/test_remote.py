@@ -18,7 +18,8 @@ MEMBERS = (
 @pytest.mark.parametrize(
     "other",
     [
-        *(b"{}", b'{"message":"no"}', b"[1]", b'[{"clientURLs":["x"]}]', b"", b"null", b"[" * 9999),
+        *(b"{}", b'{"message":"no"}', b"[1]", b'[{"clientURLs":["x"]}]', b"", b"null"),
+        pytest.param(b"[" * 200_000, id="deep"),
         *(b'[{"id":"7"}]', b'[{"id":true}]', b'[{"id":7,"name":1}]', b'[{"id":7,"peerURLs":"x"}]'),
         b'[{"id":7,"clientURLs":[1]}]',
         b"[]",  # a member that has not received the log yet

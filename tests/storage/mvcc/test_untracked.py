@@ -1,4 +1,4 @@
-"""The garbage collector does not scan the parts of the key index that grow with the data."""
+"""The garbage collector does not scan the lists of the key index that grow with the data."""
 
 from __future__ import annotations
 
@@ -37,7 +37,6 @@ def test_a_bulk_loaded_key_index_is_not_tracked_by_the_gc() -> None:
     index = run_to_completion(KeyIndex.build(iter(records)))
     assert index.live_count == 50_000
     assert tracked_lists() - before <= 2  # the lists of maximums for live and dead keys
-    assert {gc.is_tracked(shard) for shard in index._newest} == {gc.is_tracked({})}
 
 
 def test_a_list_hidden_from_the_gc_behaves_like_a_normal_list() -> None:

@@ -471,7 +471,7 @@ class ClientBase(Facade[Runner, trio_api.Client], NotAsync):
         return type(self)(self.runner.within(seconds), self._handle)
 
 
-def open_client[ClientT: "ClientBase"](
+def open_client[ClientT: ClientBase](
     context: Callable[..., AbstractAsyncContextManager[trio_api.Client]], facade: type[ClientT]
 ) -> ClientT:
     """Enter a context that yields a Trio client in a new thread, and return the client in a facade."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, AnyStr, Final
+from typing import Any, Final
 
 from trioetcd.api import messages as m
 
@@ -27,7 +27,7 @@ def subject_of(message: object, *, complete: bool = False) -> dict[str, Any]:
     return _Describer(complete=complete).message(message)
 
 
-def truncate[AnyStr: (bytes, str)](text: AnyStr) -> AnyStr:
+def truncate[T: (bytes, str)](text: T) -> T:
     """Limit the length of client-supplied text in a log."""
     if len(text) <= _LENGTH_MAX:
         return text
