@@ -267,7 +267,6 @@ ROUTED_ON_PURPOSE: dict[str, str] = {
         "The path is decoded before it is cleaned, as in etcd 3.5.1, and so it is redirected. etcd 3.7 responds with "
         "404.",
     ),
-    "//a%20b": "The redirect leads to the same path. etcd 3.7 encodes the percent sign a second time.",
     **dict.fromkeys(("/v2/keys/a", "/ui/"), "The body of the 404 names the flag that enables the path."),
 }
 """Paths that are routed differently from the newest etcd. `test_conformance_routing.py` checks them."""

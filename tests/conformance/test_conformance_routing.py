@@ -35,6 +35,7 @@ PATHS = {
         *("/v3/./kv/range", "/v3/kv/../kv/range", "/v3/kv/..", "/v3/kv/range/.", "/../v3/kv/range", "/v3/kv/range//"),
         *("//v3beta/kv/range", "/v3beta//kv/range", "//version", "//health", "//metrics", "/a//b/", "//other.test/"),
         *("//other.test/..", "http://other.test//v3/kv/range", "//v2/keys/a", "/v2/keys//a", "/v2/keys/a/../b"),
+        "//a%20b",
     ),
     "pages": ("/version", "/health", "/health?serializable=true", "/metrics", "/debug/vars", "/livez", "/readyz"),
     "unknown pages": (

@@ -395,7 +395,7 @@ def _layout_cases(layout: str) -> list[Case]:
     add("CN outside constraints", "client peer", names=None, common_name="a.b", root=ca(IS_CA, permitted("store")))
     add("host name only in CN", "client peer", names=None, common_name="localhost")
     add("own address", "client peer", names=san("IP:127.0.0.1"))
-    add("IPv4-mapped address", "client peer", names=san("IP:::ffff:127.0.0.1"))
+    add("IPv4-mapped address", NONE, names=san("IP:::ffff:127.0.0.1"), exception="client peer")
     add("other address", "client", names=san("IP:127.0.0.2"))
     add("other address and own name", ALL, names=san("IP:127.0.0.2", "localhost"))
     add("own name before a NUL", "client", names=san("localhost\0.store"))
@@ -452,7 +452,6 @@ HOST_NAMES = [
     ("IP:127.0.0.1", "127.0.0.01", False),
     ("IP:127.0.0.1", "localhost", False),
     ("IP:127.0.0.1", "::ffff:127.0.0.1", True),
-    ("IP:::ffff:127.0.0.1", "127.0.0.1", True),
     ("IP:::1", "0:0:0:0:0:0:0:1", True),
     ("IP:::1", "127.0.0.1", False),
     ("127.0.0.1", "127.0.0.1", False),
@@ -464,7 +463,9 @@ HOST_NAMES = [
 def host_cases() -> list[Case]:
     """The common name is always the host, and must never count."""
     root = issue("hosts", None, IS_CA)
-    return [
-        Case(f"{name!r} for {host}", [issue(host, root, san(name))], [root], "server" if matches else NONE, host=host)
-        for name, host, matches in HOST_NAMES
-    ]
+
+    def case(name: str, host: str, etcd: str, exception: str | None = None) -> Case:
+        return Case(f"{name!r} for {host}", [issue(host, root, san(name))], [root], etcd, exception, host)
+
+    cases = [case(name, host, "server" if matches else NONE) for name, host, matches in HOST_NAMES]
+    return [*cases, case("IP:::ffff:127.0.0.1", "127.0.0.1", NONE, exception="server")]
