@@ -17,7 +17,7 @@ from trioetcd import __version__
 IMAGE = f"docker.io/library/trioetcd:{__version__}"
 PAUSE_IMAGE = "localhost/pause:1"
 
-_BASE_IMAGE = "docker.io/library/python:3.14-slim"
+BASE_IMAGE = "docker.io/library/python:3.14-slim"
 _DOCKER = '#!/bin/sh\nif [ "$1" = compose ]; then shift; exec docker-compose "$@"; fi\nexec podman "$@"\n'
 _PODMAN = """
 [containers]
@@ -49,7 +49,7 @@ def build_images(node: Node, downloads: Downloads) -> None:
     node.write("/var/lib/extra/etc/pip.conf", "[global]\nno-index = true\nfind-links = /wheels\n")
     node.run(f"""
         tar -c -C /opt/base . -C /var/lib/extra wheels etc/pip.conf |
-          podman import --quiet --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - {_BASE_IMAGE}
+          podman import --quiet --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - {BASE_IMAGE}
         tar -c -C /usr/bin catatonit | podman import --quiet --change 'ENTRYPOINT ["/catatonit", "-P"]' - {PAUSE_IMAGE}
     """)
     node.run(blocks("The image")[0])

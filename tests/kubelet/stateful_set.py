@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from tests.harness.calls import wait_for
 from tests.harness.releases import PREVIOUS, RELEASES
 from tests.harness.servers import REPOSITORY
+from tests.kubelet.containers import BASE_IMAGE
 from tests.kubelet.manual import blocks
 from tests.kubelet.node import SECONDS_MAX, Node
 from tests.kubelet.writer import Writer
@@ -192,7 +193,7 @@ def secure(node: Node) -> StatefulSet:
 
 
 def earlier(node: Node) -> StatefulSet:
-    """Build the previous release's image, with today's wheels, and apply that release's manifest."""
+    """Build the previous release's image, with today's base and wheels, and apply that release's manifest."""
     _enter_namespace(node, "earlier", level="baseline")
     version, commit = PREVIOUS, RELEASES[PREVIOUS]
     with node.path("/var/lib/earlier.tar").open("wb") as archive:
@@ -200,7 +201,7 @@ def earlier(node: Node) -> StatefulSet:
     image = f"docker.io/library/trioetcd:{version}"
     node.run(f"""
         mkdir /var/lib/earlier; cd /var/lib/earlier; tar -xf ../earlier.tar; cp /source/constraints.txt .
-        docker build --file contrib/docker/Dockerfile --tag {image} .
+        docker build --file contrib/docker/Dockerfile --build-arg BASE={BASE_IMAGE} --tag {image} .
         podman save --quiet {image} | ctr --namespace k8s.io images import -
         kubectl apply --filename contrib/kubernetes/trioetcd.yaml
     """)
