@@ -40,6 +40,32 @@ def test_malloc_reuses_freed_buffers_unless_environment_variables_override_the_t
     assert (float(output) < 1) == is_reused
 
 
+SERVING = """
+import os, sys
+from trioetcd import nursery_server
+from trioetcd.cli.member.serve import serve_production
+
+def resident_megabytes():
+    return int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
+
+async def burst(*_, **__):
+    buffers = [b"x" * 1_000_000 for _ in range(60)]
+    before = resident_megabytes()
+    del buffers[::2]
+    print(before - resident_megabytes())
+
+nursery_server.run_member = burst
+serve_production({"memory-limit-bytes": sys.argv[1]})
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("limit_bytes", "is_returned"), [(256 << 20, True), (512 << 20, False)])
+def test_a_burst_leaves_no_holes_in_the_heap_under_a_small_limit(tmp_path, limit_bytes, is_returned) -> None:
+    output = subprocess.check_output([sys.executable, "-c", SERVING, str(limit_bytes)], cwd=tmp_path, env={}, text=True)
+    assert (int(output) > 20) == is_returned, output
+
+
 BURSTS = """
 import os, trio, trio.testing
 from trioetcd.cli.process import allocator

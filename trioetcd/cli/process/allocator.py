@@ -21,6 +21,7 @@ from trioetcd.util.gc_tuning import FreeLists
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8  # <malloc.h>
 _SETTINGS: Final = {_TRIM_THRESHOLD: 32 << 20, _MMAP_THRESHOLD: 16 << 20, _ARENA_MAX: 1}
+_FRUGAL_SETTINGS: Final = {_TRIM_THRESHOLD: 128 << 10, _MMAP_THRESHOLD: 128 << 10}
 _VARIABLES: Final = ("MALLOC_TRIM_THRESHOLD_", "MALLOC_MMAP_THRESHOLD_", "MALLOC_ARENA_MAX")
 
 RELEASE_INTERVAL_SECONDS: Final = 10.0
@@ -32,8 +33,20 @@ def tune_allocator(environment: Mapping[str, str]) -> None:
 
     Call this before starting any thread, because existing arenas are kept.
     """
+    _apply(_SETTINGS, environment)
+
+
+def stop_keeping_buffers(environment: Mapping[str, str]) -> None:
+    """Return each large buffer to the kernel when it is freed, which a small memory limit needs.
+
+    In the heap, a burst of large writes leaves up to 30 MiB of holes, and that is enough to kill a full member.
+    """
+    _apply(_FRUGAL_SETTINGS, environment)
+
+
+def _apply(settings: Mapping[int, int], environment: Mapping[str, str]) -> None:
     if (library := _default_glibc(environment)) is not None:
-        for parameter, value in _SETTINGS.items():
+        for parameter, value in settings.items():
             library.mallopt(parameter, value)
 
 
