@@ -74,7 +74,11 @@ BANS = (
         ),
     ),
     Ban("os.urandom", "chance is passed in as a Random", owners=("testing/clocks.py",)),
-    Ban("secrets.", "chance is passed in as a Random", owners=("cli/cert/", "cli/output_file.py")),
+    Ban(
+        "secrets.",
+        "chance is passed in as a Random",
+        owners=("cli/cert/", "cli/ctl/undo_remainder.py", "cli/output_file.py"),
+    ),
     Ban("uuid.", "chance is passed in as a Random"),
     Ban(
         "trio.to_thread.",

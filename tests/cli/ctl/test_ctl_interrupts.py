@@ -133,11 +133,11 @@ import signal, sys
 from trioetcd.cli import main
 from trioetcd.cli.ctl import export_import
 
-def interrupted(text, numbered=export_import._numbered):
-    yield from numbered(text)
+def interrupted(text, read=export_import.read_lines):
+    yield from read(text)
     signal.raise_signal(signal.SIGINT)
 
-export_import._numbered = interrupted
+export_import.read_lines = interrupted
 main(sys.argv[1:])
 """
     for prefix in "abcdef":  # Trio runs the command and the delivery of the signal in random order

@@ -10,16 +10,19 @@ from __future__ import annotations
 
 import base64
 import json
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.api.go_compat.text import lease_text, signed_lease_id
+from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.terminal import escape_line
 
 ACCEPTED_FORMATS: Final = (
     "expected the output of `export` or of `etcdctl get --prefix -w json`, or a YAML or JSON mapping with --format map"
 )
+BLANK: Final = "\ufeff \t\r\n"
 _KEY_FIELDS: Final = frozenset(("key", "key_base64", "value", "value_base64", "lease"))
 _LEASE_FIELDS: Final = frozenset(("lease", "ttl", "has_lock"))
 
@@ -63,6 +66,18 @@ def bytes_field(name: str, data: bytes) -> dict[str, str]:
         return {name: data.decode()}
     except UnicodeDecodeError:
         return {f"{name}_base64": base64.b64encode(data).decode()}
+
+
+def read_lines(text: Iterable[str]) -> Iterator[LeaseLine | KeyLine]:
+    """Yield the parsed lines. Errors include the line number."""
+    hint = f"; {ACCEPTED_FORMATS}"  # until a valid line has shown the format
+    for number, line in enumerate(text, start=1):
+        if line.strip(BLANK):
+            try:
+                yield read_line(line.lstrip("\ufeff"))
+            except LineError as error:
+                raise Refusal(f"line {number}: {error}{hint}", Exit.INVALID_INPUT) from error
+            hint = ""
 
 
 def read_line(text: str) -> LeaseLine | KeyLine:

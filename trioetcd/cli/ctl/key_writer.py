@@ -45,7 +45,7 @@ _BATCH_BYTES_MAX: Final = 500_000
 _SPACE_POLL_SECONDS: Final = 1.0
 _WAITING: Final = (
     "the database is full; waiting for space. If this lasts, compact it or raise its quota, and disarm any alarm that "
-    "remains. Do not interrupt this command: after a compaction, it has the only copy of the remaining keys"
+    "remains. Ctrl-C saves the remaining keys to a file"
 )
 
 
@@ -79,6 +79,13 @@ class KeyWriter:
         self._new_leases: set[int] = set()
         self._batch: dict[bytes, KeyLine] = {}
         self._batch_bytes = 0
+        self.finished_lines = 0
+        """This many of the first lines have been written or skipped."""
+
+    @property
+    def needed_space(self) -> bool:
+        """Whether a key has been written, or refused for lack of space. Either can lead to a compaction."""
+        return self._was_full or self._tally.count > 0
 
     def survey(self, line: LeaseLine | KeyLine) -> None:
         """Call this for every line before `write` gets the first lease. A later line may forbid granting it."""
@@ -92,11 +99,12 @@ class KeyWriter:
 
     async def write(self, lines: Iterable[LeaseLine | KeyLine]) -> None:
         """Write the lines, and print the result. Raises `Refusal` at the end if a registration may be missing."""
+        taken = 0
         try:
             for line in lines:
                 if isinstance(line, LeaseLine):
                     if len(self._new_leases) == _OPS_MAX:
-                        await self._flush()
+                        await self._flush(taken)
                     self._ttls.setdefault(line.id, line.ttl)
                     self._new_leases.add(line.id)
                 elif is_lock(*line):
@@ -104,10 +112,11 @@ class KeyWriter:
                 else:
                     is_full = len(self._batch) == _OPS_MAX or self._batch_bytes + len(line.value) > _BATCH_BYTES_MAX
                     if is_full or line.key in self._batch:
-                        await self._flush()
+                        await self._flush(taken)
                     self._batch[line.key] = line
                     self._batch_bytes += len(line.key) + len(line.value)
-            await self._flush()
+                taken += 1
+            await self._flush(taken)
         finally:
             self._tally.end()
         require_no_registrations(self._tally.doubtful.count)
@@ -117,19 +126,22 @@ class KeyWriter:
         with _naming_oversized(ops := [self._op_for(line)]):
             await self._client.txn(failure=ops)
 
-    async def _flush(self) -> None:
+    async def _flush(self, taken_lines: int) -> None:
         """Once the database has been full, an outage is retried too, because raising a quota takes a restart."""
         while True:
             try:
-                return await self._write_batch()
+                await self._write_batch()
+                break
             except EtcdError as error:
                 is_full = self._waits_for_space and isinstance(error, NoSpace)
                 if not (is_full or (self._was_full and not is_final(error))):
                     raise
                 if not self._was_full:
+                    self._was_full = True  # first, because the warning invites an interruption
                     self._tally.warn(_WAITING)
-                self._was_full = True
             await trio.sleep(_SPACE_POLL_SECONDS)
+        self.finished_lines = taken_lines
+        await trio.lowlevel.checkpoint_if_cancelled()  # a Ctrl-C that came with the response must not wait for input
 
     async def _write_batch(self) -> None:
         """This can be repeated after a failed request, so it counts the keys after the last one."""
@@ -152,7 +164,6 @@ class KeyWriter:
             if self._granted.get(lease, lease) != lease and key in written:
                 tally.substituted.add(key)
         self._new_leases, self._batch, self._batch_bytes = set(), {}, 0
-        await trio.lowlevel.checkpoint_if_cancelled()  # a Ctrl-C that came with the response must not wait for input
 
     async def _drop_ended(self) -> bool:
         """Return whether any key was dropped."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from pathlib import Path
 
 import click
 
@@ -14,15 +14,22 @@ from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.json_lines import KeyLine
 from trioetcd.cli.ctl.key_reports import KeyList, Tally, keep_registrations
 from trioetcd.cli.ctl.key_writer import KeyWriter
+from trioetcd.cli.ctl.undo_remainder import read_remainder, saving_remainder
+from trioetcd.cli.file_argument import FileArgument
 from trioetcd.client import Client, Compacted, PermissionDenied, RolledBack
 
 
 @command("undo", needs="undo needs one revision")
 @click.argument("revision", type=click.IntRange(2, 2**63 - 1))
 @click.option("--prefix", default="", help="Put back only the keys with this prefix. Only those must be readable.")
+@click.option(
+    "--saved",
+    type=FileArgument(exists=True, dir_okay=False),
+    help="If REVISION has been compacted, take its keys from this file, which an unfinished undo has saved.",
+)
 @keep_registrations
 @unbounded
-async def undo(call: Invocation, revision: int, prefix: str, *, keep_registrations: bool) -> None:
+async def undo(call: Invocation, revision: int, prefix: str, saved: Path | None, *, keep_registrations: bool) -> None:
     """Put back the keys that REVISION deleted, as listed by `history --deletions`.
 
     The keys get their former values and leases, and new revisions. A key that has been written or deleted since is left
@@ -30,12 +37,13 @@ async def undo(call: Invocation, revision: int, prefix: str, *, keep_registratio
     leaves none, or if one may be a service's registration, the exit status is 1.
 
     The command first reads all deleted keys and values into memory, so that a compaction cannot interrupt it. It then
-    writes them in batches, not atomically, and waits if the database is full. It works with the same versions of etcd
-    as `history`.
+    writes them in batches, not atomically, and waits if the database is full. If it fails or is interrupted halfway,
+    it saves the remaining keys as trioetcd-undo-REVISION-*.jsonl in the temporary directory, for --saved. It works with
+    the same versions of etcd as `history`.
     """
     tally = Tally("put back", source="the deleted one")
     try:
-        lines = await _deleted(call.client, os.fsencode(prefix), revision, tally.deleted_again)
+        lines = await _deleted(call.client, os.fsencode(prefix), revision, saved, tally.deleted_again)
     except PermissionDenied as error:
         raise Refusal(f"{error.message}: pass a --prefix under which this user may read and write all keys") from error
     writer = KeyWriter(
@@ -46,16 +54,21 @@ async def undo(call: Invocation, revision: int, prefix: str, *, keep_registratio
         skips_ended=True,
         waits_for_space=True,
     )
-    await writer.write(lines)
+    with saving_remainder(writer, lines, revision):
+        await writer.write(lines)
     if not (tally.count or tally.kept):
         raise Refusal("no key could be put back")
 
 
-async def _deleted(client: Client, prefix: bytes, revision: int, deleted_again: KeyList) -> Iterable[KeyLine]:
+async def _deleted(
+    client: Client, prefix: bytes, revision: int, saved: Path | None, deleted_again: KeyList
+) -> list[KeyLine]:
     """Return the keys that `revision` deleted, and no later one did."""
     compacted = Refusal(f"the keys before revision {revision} have been compacted; put them back from a backup")
     if not await is_readable(client, prefix, revision - 1):
-        raise compacted
+        if saved is None:
+            raise compacted
+        return read_remainder(saved, prefix)
     lines: dict[bytes, KeyLine] = {}
     search = Search()
     try:
@@ -89,4 +102,4 @@ async def _deleted(client: Client, prefix: bytes, revision: int, deleted_again: 
             f"revision {revision} deleted no key{' with that prefix' if prefix else ''}; "
             "`trioetcd history PREFIX --prefix --deletions` lists the revisions that did"
         )
-    return lines.values()
+    return [*lines.values()]

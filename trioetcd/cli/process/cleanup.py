@@ -1,12 +1,11 @@
-"""Lets a signal stop a command, and lets the command remove its temporary files first."""
+"""Lets a signal stop a command, and lets the command clean up first."""
 
 from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import Final
 
 _SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT")]
@@ -39,29 +38,38 @@ def _die(number: int, _: object) -> None:
     os._exit(128 + number)
 
 
-@contextmanager
-def removed_if_killed(path: Path) -> Iterator[None]:
-    """Remove `path` if a signal that the command does not handle kills the process during the block.
+def before_killed(action: Callable[[], object]) -> AbstractContextManager[None]:
+    """Call `action` if a signal that the command does not handle kills the process during the block.
 
     Unlike `exit_on_signals`, this is safe in an event loop, because it raises no exception at an arbitrary point.
     """
 
-    def remove(number: int, frame: object) -> None:
-        try:
-            path.unlink(missing_ok=True)
-        finally:
-            _die(number, frame)
+    def act(number: int, frame: object) -> None:
+        with ignoring_signals():
+            try:
+                action()
+            finally:
+                _die(number, frame)
 
-    unhandled = [one for one in _FATAL if signal.getsignal(one) in (signal.SIG_DFL, _die)]
+    return _handling([one for one in _FATAL if signal.getsignal(one) in (signal.SIG_DFL, _die)], act)
+
+
+def ignoring_signals() -> AbstractContextManager[None]:
+    """Let the block finish, however often the user repeats a signal. `interrupts.py` delivers Ctrl-C by SIGALRM too."""
+    return _handling([*_SIGNALS, *(one for one in signal.Signals if one.name == "SIGALRM")], signal.SIG_IGN)
+
+
+@contextmanager
+def _handling(numbers: Sequence[int], handler: Callable[[int, object], None] | signal.Handlers) -> Iterator[None]:
     try:
-        previous = {one: signal.signal(one, remove) for one in unhandled}
+        previous = {one: signal.signal(one, handler) for one in numbers}
     except ValueError:  # only the main thread can set handlers
         previous = {}
     try:
         yield
     finally:
-        for one, handler in previous.items():
-            signal.signal(one, handler)
+        for one, former in previous.items():
+            signal.signal(one, former)
 
 
 @contextmanager
