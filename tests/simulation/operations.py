@@ -602,7 +602,17 @@ class Operations(Faults):
             self._rig.health.learner_urls.add(member.client_url)
         while not await _try_to_join(member):  # noqa: ASYNC110 # as a service manager would
             await trio.sleep(_RETRY_SECONDS)
+        while self._waits_for_deletion(member):  # noqa: ASYNC110 # the deletion has a deadline of its own
+            await trio.sleep(_RETRY_SECONDS)
         return member
+
+    def _waits_for_deletion(self, new: MemoryMember) -> bool:
+        """A snapshot stops before an unfinished large deletion, and a member ignores one that does not list it."""
+        if new.serves_peers and new.parts.machine.applied.index:
+            return False
+        machines = [one.parts.machine for one in self._cluster.running if one.serves_peers]
+        states = [machine.written.conf_state for machine in machines if machine.is_behind]
+        return any(new.id not in state.voters + state.learners for state in states)
 
     async def _promote(self, member: MemoryMember) -> None:
         while not any(one.id == member.id and not one.is_learner for one in self._membership()):
