@@ -85,9 +85,12 @@ def test_a_deletion_is_found_and_undone_on_a_real_server(kind, tmp_path):
         assert "future revision" in run("undo", 10**6)[2]
 
         client.compact(revision, physical=True)
-        assert run("undo", revision)[::2] == (
-            1,
-            f"Error: the keys before revision {revision} have been compacted; put them back from a backup\n",
+        code, _, errors = run("undo", revision)
+        assert code == 1
+        assert errors == (
+            f"Error: the keys before revision {revision} have been compacted; put them back from a backup. If an "
+            f"unfinished undo has left trioetcd-undo-{revision}-*.jsonl in the temporary directory, pass that file to "
+            "--saved instead\n"
         )
         for first in (0, 2, revision):
             assert run("history", "app/", "--prefix", "--deletions", f"--rev={first}")[:2] == (

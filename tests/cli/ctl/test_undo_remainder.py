@@ -34,7 +34,7 @@ def folder(tmp_path, monkeypatch):
 
 
 def remedy_in(errors):
-    return re.search(r"repeat this command with (--saved '.+')", errors)[1]
+    return re.findall(r"repeat it with (--saved '.+')", errors)[-1]
 
 
 async def contents(client):
@@ -85,7 +85,8 @@ async def test_the_remaining_keys_come_back_from_the_saved_file(autojump_clock, 
 
 
 @pytest.mark.slow
-async def test_the_history_overrides_the_file_while_it_lasts(autojump_clock):
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_a_saved_key_that_the_history_shows_as_deleted_again_stays_deleted(autojump_clock, is_compacted):
     async with open_world() as world:
         await world.root.txn(success=[put_op("a", "v"), put_op("b", "v")])
         line = f"undo {(await world.root.delete('', prefix=True)).header.revision}"
@@ -93,8 +94,11 @@ async def test_the_history_overrides_the_file_while_it_lasts(autojump_clock):
         async with world.running(line) as job:
             await trio.sleep(3)
         await world.root.call(NOT_FULL)
-        await world.root.put("b", "later")
+        for _ in range(3):
+            revision = (await world.root.put("b", "later")).header.revision
         await world.root.delete("b")
+        if is_compacted:
+            await world.root.compact(revision)
         await world.succeed(f"{line} {remedy_in(job.result.stderr)}")
         assert await contents(world.root) == {b"a": b"v"}
 
@@ -127,7 +131,39 @@ async def test_nothing_is_saved_by_a_command_that_finishes_or_changes_nothing(au
     assert [*folder.iterdir()] == []
 
 
-async def test_a_failure_to_save_is_reported(autojump_clock, monkeypatch, folder):
+@pytest.mark.slow
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_skipped_registrations_are_saved_once_the_history_is_gone(autojump_clock, monkeypatch, is_interrupted):
+    async def compact():
+        await world.root.compact(revision)
+        if is_interrupted:
+            await world.root.call(FULL)
+
+    async with open_world() as world:
+        await world.root.put("a/7", "10.0.0.1", lease=await world.root.lease_grant(600, lease_id=7))
+        line = f"undo {(revision := await fill_and_delete(world.root))}"
+        after_first_batch(monkeypatch, compact)
+        async with world.running(line) as job:
+            await trio.sleep(10)
+        await world.root.call(NOT_FULL)
+        await world.succeed(f"{line} --keep-registrations {remedy_in(job.result.stderr)}")
+        assert await contents(world.root) == KEYS | {b"a/7": b"10.0.0.1"}
+
+
+async def test_the_file_exists_only_while_the_command_waits_if_that_succeeds(autojump_clock, folder):
+    async with open_world() as world:
+        await world.root.put("k", "v")
+        revision = (await world.root.delete("k")).header.revision
+        await world.root.call(FULL)
+        async with world.running(f"undo {revision}") as job:
+            await trio.sleep(3)
+            assert [one.read_text() for one in folder.glob("*.jsonl")] == ['{"key": "k", "value": "v"}\n']
+            await world.root.call(NOT_FULL)
+            assert (await job.wait()).exit_code == 0
+        assert [*folder.glob("*.jsonl*")] == []
+
+
+async def test_a_failure_to_save_is_reported_before_the_user_interrupts(autojump_clock, monkeypatch, folder):
     async with open_world() as world:
         await world.root.put("k", "v")
         revision = (await world.root.delete("k")).header.revision
@@ -135,8 +171,28 @@ async def test_a_failure_to_save_is_reported(autojump_clock, monkeypatch, folder
         monkeypatch.setattr(tempfile, "tempdir", str(folder / "missing"))
         async with world.running(f"undo {revision}") as job:
             await trio.sleep(3)
-        assert "cannot save the remaining 1 key: " in job.result.stderr
-        assert "No such file" in job.result.stderr
+            await world.root.call(NOT_FULL)
+            result = await job.wait()
+        assert re.search(r"cannot save 1 key .*No such file.* the only copy", result.stderr), result.stderr
+        assert (result.exit_code, await contents(world.root)) == (0, {b"k": b"v"})
+
+
+STALLING = """
+import sys, trio
+from trioetcd.cli import main
+from trioetcd.cli.ctl import key_writer
+
+async def stall(*_):
+    print("stalled", file=sys.stderr)
+    await trio.sleep_forever()
+
+async def write_once(*arguments, write=key_writer.write_in_parts):
+    key_writer.write_in_parts = stall
+    await write(*arguments)
+
+key_writer.write_in_parts = write_once
+main(sys.argv[1:])
+"""
 
 
 @pytest.mark.slow
@@ -144,14 +200,13 @@ async def test_a_failure_to_save_is_reported(autojump_clock, monkeypatch, folder
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda one: one.name)
 def test_a_signal_saves_the_keys_even_if_it_is_repeated_and_the_terminal_is_gone(folder, number):
     with MemoryServer() as server, server.connect() as client:
-        for start in range(0, 20_000, 100):
+        for start in range(0, 5000, 100):
             client.txn(success=[put_op(f"k/{one}", "v") for one in range(start, start + 100)])
         revision = client.delete("k/", prefix=True).header.revision
-        client.call(FULL)
-        command = [sys.executable, "-m", "trioetcd", "undo", str(revision), f"--endpoints={server.host}:{server.port}"]
+        command = [sys.executable, "-c", STALLING, "undo", str(revision), f"--endpoints={server.host}:{server.port}"]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
             try:
-                assert any("waiting for space" in line for line in process.stderr)
+                assert process.stderr.readline() == "stalled\n"
                 process.stderr.close()
                 while process.poll() is None:
                     process.send_signal(number)
@@ -160,4 +215,4 @@ def test_a_signal_saves_the_keys_even_if_it_is_repeated_and_the_terminal_is_gone
             finally:
                 process.kill()
         (saved,) = folder.iterdir()
-        assert len(saved.read_text().splitlines()) == 20_000
+        assert len(saved.read_text().splitlines()) == 4900

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager, suppress
 from itertools import compress
@@ -45,14 +45,14 @@ _BATCH_BYTES_MAX: Final = 500_000
 _SPACE_POLL_SECONDS: Final = 1.0
 _WAITING: Final = (
     "the database is full; waiting for space. If this lasts, compact it or raise its quota, and disarm any alarm that "
-    "remains. Ctrl-C saves the remaining keys to a file"
+    "remains"
 )
 
 
 class KeyWriter:
     """Skips the keys of locks and elections. With `skips_ended`, it also skips the keys of leases that do not exist.
 
-    `waits_for_space` is for lines that could not be read again after the compaction that ends a NOSPACE alarm.
+    With `on_full`, it calls that function at the first NOSPACE error, and then waits for space instead of failing.
     """
 
     def __init__(
@@ -63,14 +63,14 @@ class KeyWriter:
         only_missing: bool = False,
         keeps_registrations: bool = False,
         skips_ended: bool = False,
-        waits_for_space: bool = False,
+        on_full: Callable[[], None] | None = None,
     ) -> None:
         self._client = client
         self._tally = tally or Tally("imported")
         self._only_missing = only_missing
         self._keeps_registrations = keeps_registrations
         self._skips_ended = skips_ended
-        self._waits_for_space = waits_for_space
+        self._on_full = on_full
         self._was_full = False
         self._locking: set[int] = set()  # the leases of skipped keys
         self._undecided: set[int] = set()  # those that --keep-registrations may grant; a substitute would strand keys
@@ -133,12 +133,14 @@ class KeyWriter:
                 await self._write_batch()
                 break
             except EtcdError as error:
-                is_full = self._waits_for_space and isinstance(error, NoSpace)
-                if not (is_full or (self._was_full and not is_final(error))):
+                if self._on_full is None or not (
+                    isinstance(error, NoSpace) or (self._was_full and not is_final(error))
+                ):
                     raise
                 if not self._was_full:
-                    self._was_full = True  # first, because the warning invites an interruption
+                    self._was_full = True
                     self._tally.warn(_WAITING)
+                    self._on_full()
             await trio.sleep(_SPACE_POLL_SECONDS)
         self.finished_lines = taken_lines
         await trio.lowlevel.checkpoint_if_cancelled()  # a Ctrl-C that came with the response must not wait for input

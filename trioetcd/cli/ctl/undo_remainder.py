@@ -1,7 +1,7 @@
-"""Saves the keys that an `undo` has not yet put back when it stops early.
+"""Keeps the keys that an `undo` has not yet put back, in case it stops early.
 
 The command's own writes can fill the quota. The compaction that then makes space discards the deleted values, and the
-command has their only copy. They may be secrets, so they reach the disk only when that copy would otherwise be lost.
+command has their only copy. They may be secrets, so they reach the disk only when the command has to wait, or stops.
 """
 
 from __future__ import annotations
@@ -9,55 +9,53 @@ from __future__ import annotations
 import secrets
 import shlex
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from functools import cache
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.json_lines import KeyLine, key_line, read_lines
 from trioetcd.cli.ctl.key_reports import count_keys
-from trioetcd.cli.ctl.key_writer import KeyWriter
 from trioetcd.cli.ctl.text_input import open_text
 from trioetcd.cli.output_file import output_file
-from trioetcd.cli.process.cleanup import before_killed, ignoring_signals
 from trioetcd.cli.process.stopping import notify
 
 
-@contextmanager
-def saving_remainder(writer: KeyWriter, lines: Sequence[KeyLine], revision: int) -> Iterator[None]:
-    """Save the lines that `writer` has not finished, if an exception or a signal ends the block."""
+class RemainderFile:
+    """A private file in the temporary directory, for `undo --saved`."""
 
-    @cache  # a signal can follow an exception
-    def save() -> None:
-        if writer.needed_space and (remaining := lines[writer.finished_lines :]):
-            _save(remaining, revision)
-
-    with before_killed(save):
-        try:
-            yield
-        except BaseException:
-            with ignoring_signals():
-                save()
-            raise
-
-
-def read_remainder(file: Path, prefix: bytes) -> list[KeyLine]:
-    with open_text(file) as text:
-        return [line for line in read_lines(text) if isinstance(line, KeyLine) and line.key.startswith(prefix)]
-
-
-def _save(lines: Sequence[KeyLine], revision: int) -> None:
-    keys = f"the remaining {count_keys(len(lines))}"
-    try:
+    def __init__(self, revision: int) -> None:
         # Other users can create links in that directory, so they must not be able to guess the name.
-        path = Path(tempfile.gettempdir(), f"trioetcd-undo-{revision}-{secrets.token_hex(4)}.jsonl")
-        with output_file(path) as file:
-            file.writelines(f"{key_line(m.KeyValue(**line._asdict()))}\n".encode() for line in lines)
-    except OSError as error:
-        notify(f"Warning: cannot save {keys}: {error}")
-    else:
+        self._name = f"trioetcd-undo-{revision}-{secrets.token_hex(4)}.jsonl"
+        self._path: Path | None = None  # set once the file exists
+
+    def save(self, lines: Sequence[KeyLine]) -> None:
+        """Replace the file's content, and tell the user the outcome."""
+        keys = count_keys(len(lines))
+        try:
+            self._write(lines)
+        except OSError as error:
+            if self._path is None:
+                notify(
+                    f"Warning: cannot save {keys} in the temporary directory (TMPDIR): {error}. After a "
+                    "compaction, this command has the only copy, which is lost when it stops"
+                )
+                return
+            notify(f"Warning: cannot update {self._path}, which still has every remaining key: {error}")
         notify(
-            f"saved {keys}, because a compaction may discard their history. To continue, repeat this command with "
-            f"--saved {shlex.quote(str(path))} and then delete that file"
+            f"{keys} not yet put back, and saved in a file. To continue after this command has stopped, repeat it "
+            f"with --saved {shlex.quote(str(self._path))}"
         )
+
+    def remove(self) -> None:
+        if self._path is not None:
+            self._path.unlink(missing_ok=True)
+
+    def _write(self, lines: Iterable[KeyLine]) -> None:
+        with output_file(path := Path(tempfile.gettempdir(), self._name)) as file:
+            file.writelines(f"{key_line(m.KeyValue(**line._asdict()))}\n".encode() for line in lines)
+        self._path = path
+
+
+def read_remainder(file: Path, prefix: bytes) -> dict[bytes, KeyLine]:
+    with open_text(file) as text:
+        return {one.key: one for one in read_lines(text) if isinstance(one, KeyLine) and one.key.startswith(prefix)}
