@@ -216,3 +216,31 @@ def test_a_signal_saves_the_keys_even_if_it_is_repeated_and_the_terminal_is_gone
                 process.kill()
         (saved,) = folder.iterdir()
         assert len(saved.read_text().splitlines()) == 4900
+
+
+SIGNALLED_WHILE_SAVING = """
+import signal, sys
+from trioetcd.cli import main
+from trioetcd.cli.ctl import undo_remainder
+
+def signal_once(pair, key_line=undo_remainder.key_line):
+    undo_remainder.key_line = key_line
+    signal.raise_signal(int(sys.argv[1]))
+    return key_line(pair)
+
+undo_remainder.key_line = signal_once
+main(sys.argv[2:])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 5), (signal.SIGTERM, -signal.SIGTERM)])
+def test_a_signal_during_the_save_stops_the_command_afterwards(folder, number, code):
+    with MemoryServer() as server, server.connect() as client:
+        client.put("k", "v")
+        words = ["undo", str(client.delete("k").header.revision), f"--endpoints={server.host}:{server.port}"]
+        client.call(FULL)
+        command = [sys.executable, "-c", SIGNALLED_WHILE_SAVING, str(int(number)), *words, "--command-timeout=20s"]
+        assert subprocess.run(command, check=False).returncode == code
+    assert [one.read_text() for one in folder.iterdir()] == ['{"key": "k", "value": "v"}\n']

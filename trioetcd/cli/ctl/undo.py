@@ -17,7 +17,7 @@ from trioetcd.cli.ctl.key_reports import KeyList, Tally, keep_registrations
 from trioetcd.cli.ctl.key_writer import KeyWriter
 from trioetcd.cli.ctl.undo_remainder import RemainderFile, read_remainder
 from trioetcd.cli.file_argument import FileArgument
-from trioetcd.cli.process.cleanup import before_killed, ignoring_signals
+from trioetcd.cli.process.cleanup import before_killed, deferring_signals
 from trioetcd.client import Client, Compacted, PermissionDenied, RolledBack
 from trioetcd.client.batches import is_lock, is_place
 
@@ -68,7 +68,7 @@ async def _put_back(
     file = RemainderFile(revision)
 
     def save() -> None:
-        with ignoring_signals():
+        with deferring_signals():
             finished = writer.finished_lines
             skipped = [one for one in lines[:finished] if is_place(*one) and not (keeps_registrations or is_lock(*one))]
             if writer.needed_space and (remaining := [*skipped, *lines[finished:]]):

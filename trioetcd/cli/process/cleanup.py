@@ -45,7 +45,7 @@ def before_killed(action: Callable[[], object]) -> AbstractContextManager[None]:
     """
 
     def act(number: int, frame: object) -> None:
-        with ignoring_signals():
+        with deferring_signals():
             try:
                 action()
             finally:
@@ -54,13 +54,21 @@ def before_killed(action: Callable[[], object]) -> AbstractContextManager[None]:
     return _handling([one for one in _FATAL if signal.getsignal(one) in (signal.SIG_DFL, _die)], act)
 
 
-def ignoring_signals() -> AbstractContextManager[None]:
-    """Let the block finish, however often the user repeats a signal. `interrupts.py` delivers Ctrl-C by SIGALRM too."""
-    return _handling([*_SIGNALS, *(one for one in signal.Signals if one.name == "SIGALRM")], signal.SIG_IGN)
+@contextmanager
+def deferring_signals() -> Iterator[None]:
+    """Deliver the signals that stop a command only after the block. `interrupts.py` also uses SIGALRM for Ctrl-C."""
+    numbers = [*_SIGNALS, *(one for one in signal.Signals if one.name == "SIGALRM")]
+    received: set[int] = set()
+    try:
+        with _handling(numbers, lambda number, _: received.add(number)):
+            yield
+    finally:
+        for number in received:
+            signal.raise_signal(number)
 
 
 @contextmanager
-def _handling(numbers: Sequence[int], handler: Callable[[int, object], None] | signal.Handlers) -> Iterator[None]:
+def _handling(numbers: Sequence[int], handler: Callable[[int, object], None]) -> Iterator[None]:
     try:
         previous = {one: signal.signal(one, handler) for one in numbers}
     except ValueError:  # only the main thread can set handlers
