@@ -149,8 +149,8 @@ def test_each_overridden_constant_exists_and_differs_from_its_override_values(na
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_each_planted_bug_still_patches_the_current_source_and_compiles(bug):
-    path, source = mutate(bug)
-    assert compile(source, path, "exec")
+    for path, source in map(mutate, bug.edits):
+        assert compile(source, path, "exec")
     if "::" in bug.test:
         file, name = bug.test.split("::")
         assert f"def {name}(" in (ROOT / file).read_text()
