@@ -54,6 +54,8 @@ class DamageSteps(EngineSteps):
                 data_bytes = max(offset + size for _, offset, size in _data_blocks(file.read_bytes()))
                 offset = self.random.randrange(data_bytes)
                 self._check_contents_or_failure(engine, self._flip(file, offset))
+                with suppress(EngineDamage):  # after a careless merge, only a full scan would still fail, by its tally
+                    self.check_keys(engine, self.contents, list(self.contents)[:3000])
         shutil.rmtree(path)
 
     def _damage(self, directory: Path, patterns: list[str], kinds: list[str]) -> str:
