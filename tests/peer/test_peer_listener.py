@@ -26,7 +26,7 @@ GOOD = {
     "X-Etcd-Cluster-ID": "c1",
     "X-Server-Version": "3.5.1",
     "X-Min-Cluster-Version": "3.0.0",
-    "X-Release": "2.0.0",
+    "X-Release": "3.0.0",
     "X-PeerURLs": "http://m2:2380",
 }
 UPGRADE = {
@@ -73,7 +73,7 @@ STREAM_REFUSALS = [
     ({"X-Server-Version": "three"}, 400, b"bad header"),
     ({"X-Server-Version": "2.3.\xff"}, 412, b"incompatible version"),
     ({"X-Release": None}, 412, too_old("member 2", "1.6.0 or earlier").encode()),
-    ({"X-Release": "1.9.0"}, 412, too_old("member 2", "1.9.0").encode()),
+    ({"X-Release": "2.9.0"}, 412, too_old("member 2", "2.9.0").encode()),
     ({"Upgrade": None}, 426, b"this path requires a WebSocket upgrade"),
 ]
 

@@ -178,13 +178,12 @@ async def test_an_embedded_member_does_not_ignore_a_pending_restore(member: Serv
         assert await client.get_value("a") == b"saved"
 
 
-def test_the_previous_release_does_not_ignore_it_and_serves_the_result(member: Server, snapshot: Path) -> None:
+def test_the_previous_release_completes_it_and_serves_the_result(member: Server, snapshot: Path) -> None:
     earlier = replace(member)
     earlier.use_program(earlier_command(extract_earlier_version(member.directory, PREVIOUS)))
-    for revision in (2 + GAP, 2 + 2 * GAP):
+    for revision, first in ((2 + GAP, member), (2 + 2 * GAP, earlier)):
         leave(snapshot, member)
-        assert "a restore into" in refusal(earlier)
-        with running(member):
+        with running(first):
             pass
         with running(earlier):
             assert state(earlier) == (revision, "saved")
