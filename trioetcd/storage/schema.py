@@ -52,6 +52,7 @@ FORMER_POSITION: Final = b"s"
 
 META_QUOTA_CREDIT: Final = META_PREFIX + b"quota-credit"  # absent before 0.3.0; see node/space/quota.py
 META_REVISION_TIMES: Final = META_PREFIX + b"revision-times"  # see node/compaction/revision_times.py
+META_HISTORY_REACH: Final = META_PREFIX + b"history-reach"  # see node/compaction/reach.py
 META_COMPACT_SCHEDULED: Final = META_PREFIX + b"compact-scheduled"  # in the batch of the compaction's entry
 META_COMPACT_FINISHED: Final = META_PREFIX + b"compact-finished"  # with the last slice of removals; <= scheduled
 META_CLUSTER_VERSION: Final = META_PREFIX + b"cluster-version"

@@ -11,7 +11,7 @@ so an error in it matters only if it changes during that time.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgpack
@@ -22,6 +22,19 @@ from trioetcd.storage.schema import META_REVISION_TIMES
 
 _ROUNDING_SECONDS: Final = 1e-7
 
+type Sample = tuple[float, int]
+"""A time on Trio's clock, and a revision."""
+
+
+def load_samples(machine: StateMachine, key: bytes, wall_seconds: float) -> list[Sample]:
+    stored, now = machine.engine.get(key), trio.current_time()
+    return [(now - max(0.0, wall_seconds - at), revision) for at, revision in msgpack.unpackb(stored)] if stored else []
+
+
+def save_samples(machine: StateMachine, key: bytes, samples: Iterable[Sample], wall_seconds: float) -> None:
+    offset = wall_seconds - trio.current_time()
+    machine.engine.write([(key, msgpack.packb([(at + offset, revision) for at, revision in samples]))])
+
 
 class RevisionTimes:
     """The samples that have not expired yet, and the newest one that has."""
@@ -30,11 +43,7 @@ class RevisionTimes:
         self._machine = machine
         self._wall_seconds = wall_seconds
         self._spacing_seconds = spacing_seconds
-        stored = machine.engine.get(META_REVISION_TIMES)
-        now, wall = trio.current_time(), wall_seconds()
-        self._samples: deque[tuple[float, int]] = deque(
-            (now - max(0.0, wall - at), revision) for at, revision in (msgpack.unpackb(stored) if stored else ())
-        )
+        self._samples = deque(load_samples(machine, META_REVISION_TIMES, wall_seconds()))
 
     def sample(self) -> None:
         """Record the current revision, unless it is unchanged or the last sample is very recent."""
@@ -44,9 +53,7 @@ class RevisionTimes:
             if revision <= latest or now - at < self._spacing_seconds:
                 return
         self._samples.append((now, revision))
-        offset = self._wall_seconds() - now
-        packed = msgpack.packb([(at + offset, revision) for at, revision in self._samples])
-        self._machine.engine.write([(META_REVISION_TIMES, packed)])
+        save_samples(self._machine, META_REVISION_TIMES, self._samples, self._wall_seconds())
 
     def take_expired(self, age_seconds: float) -> int:
         """Return the newest revision that is known to be `age_seconds` old, or 0. Forget the samples before it."""
