@@ -1,6 +1,11 @@
 """The rows of the growth table: one or more operations for each RPC, and the state that their cost may follow.
 
-LIMITS.md lists the same exceptions for users.
+A request's work is proportional to the keys that it names and the size of its response. Other state adds only
+logarithmic work, apart from each row's `grows_with`. docs/LIMITS.md names the exceptions that users meet most often.
+
+Two thresholds also matter. A range at an earlier revision visits every key in the range if there have since been about
+50,000 creations and deletions, a large deletion or a restart. A value of up to about 11 KB is loaded even if the
+request needs only its key's revisions.
 """
 
 from __future__ import annotations

@@ -127,7 +127,7 @@ class Case:
     trusted: list[Issued]
     etcd: str
     exception: str | None = None
-    """The roles in which trioetcd accepts it, if they differ. docs/TLS.md lists every exception."""
+    """The roles in which trioetcd accepts it, if they differ. docs/TLS.md lists the additional refusals."""
     host: str = "localhost"
 
     def write(self, folder: Path) -> tuple[KeyPair, NamedFile]:

@@ -76,6 +76,14 @@ async def run(
 ) -> None:
     """Write snapshots and changes until interrupted.
 
+    On S3, this command needs s3:ListBucket, s3:GetObject, s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload.
+    The other commands need only the first two. If the policy restricts names, allow generation-*, expiring-*, kept-*
+    and write-test* in DESTINATION. Set SSL_CERT_FILE for a private CA, and
+    AWS_REQUEST_CHECKSUM_CALCULATION=when_required if the server rejects the checksums that Object Lock needs.
+
+    If two backups use one destination, one of them exits. Each start lists all files, which takes about 400 MB of
+    memory for 90 days of uploads. A longer --upload-interval writes fewer files.
+
     After SIGTERM or SIGINT, the backup has five seconds to save its last changes. While the destination is down, it
     buffers 64 MiB of changes, and later reads the rest from the source's key history.
 

@@ -69,7 +69,9 @@ def restore(
 ) -> None:
     """Write a snapshot to FILE, for trioetcd or etcd.
 
-    Without --revision or --time, the latest state in the backup is restored.
+    Without --revision or --time, the latest state in the backup is restored. The backup may have been lagging at
+    --time, so the command also prints the time up to which it had every write. If the clock of the backup's host was
+    set back past that time, use --revision.
 
     Up to 32 pieces are downloaded at once. If S3 fails, or stalls for 30 seconds, each request is retried from the last
     byte received. The commands list, log and verify retry for 2 minutes.
@@ -121,7 +123,11 @@ def _write_snapshot(point: Point, output: BufferedIOBase, *, scratch: Path | Non
 def verify(
     archive: Archive, console: Console, *, max_age: float | None, rebuilds: bool, generation: int | None
 ) -> None:
-    """Check every file, and list the restorable ranges."""
+    """Check every file, and list the restorable ranges.
+
+    With --max-age and without --identity, encrypted files are not downloaded, and only have to exist. --restore also
+    fails if a restore would need --generation.
+    """
     now_ms = real_runtime().now_ms
     started_ms = now_ms()
     result = Verification(

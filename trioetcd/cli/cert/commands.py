@@ -79,6 +79,9 @@ def cert() -> None:
 def create_ca(directory: CertificateDirectory, period: Period) -> None:
     """Create a certificate authority (CA).
 
+    Keys are ECDSA P-256, and no command overwrites one. To get a new key, move the .key and .pem files away, and create
+    the certificate again. No certificate outlasts its CA.
+
     Every member and client needs ca.pem. Keep ca.key secret: only these commands need it.
     """
     authority = new_authority(period)

@@ -37,7 +37,12 @@ def gateway() -> None:
 @click.option("--trusted-ca-file", default="", help="CA bundle for verifying discovered members.")
 @click.pass_context
 def start(context: click.Context, /, **options: object) -> None:
-    """Run the gateway until it is interrupted."""
+    """Run the gateway until it is interrupted.
+
+    --discovery-srv looks up _etcd-client-ssl._tcp.DOMAIN, and keeps the members whose certificates it can verify. At
+    least one must pass at the start, and the others are used once they do. --insecure-discovery skips that check, and
+    also looks up _etcd-client._tcp.DOMAIN. Connections are distributed by the records' priority and weight.
+    """
     from trioetcd.cli.proxy.gateway import GatewayOptions, run_gateway  # noqa: PLC0415 # keeps --help fast
 
     context.exit(run_gateway(GatewayOptions(**options)))  # type: ignore[arg-type] # click has converted the values

@@ -103,6 +103,13 @@ def start(context: click.Context, /, **options: Any) -> None:
 
     The proxy coalesces watches on the same keys and keep-alives for the same lease, and caches serializable reads for
     up to one second.
+
+    --discovery-srv works as for the gateway. If every URL in --endpoints uses TLS, --endpoints-auto-sync-interval
+    adopts only URLs that do.
+
+    A renewal that stalls for a second is also sent to the next member. If no other is reachable, writes can fail with
+    UNAVAILABLE until the member responds, and renewals fail after 30 seconds. The response to a watch's cancellation
+    has the latest revision that the proxy has seen on that stream.
     """
     _check(options)
     _fill_defaults(options)

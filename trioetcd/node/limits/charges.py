@@ -14,7 +14,11 @@ from trioetcd.node.limits.waiting_calls import Ticket
 from trioetcd.scheduling.fairness.flows import Client, OpenStream
 
 WAIT_SECONDS_MAX: Final = 5.0
-"""The longest wait of a unary call for its turn. Without a bound, writes are applied after their callers gave up."""
+"""The longest wait of a unary call for its turn. Without a bound, writes are applied after their callers gave up.
+
+A call with a deadline waits for at most half of it. Our client sends its `timeout` or Trio's deadline at the time of
+the request, but not that of asyncio or `within`. Under those, a waiting call can raise `TimeoutError` instead.
+"""
 
 
 def wait_seconds(timeout_seconds: float | None) -> float:
