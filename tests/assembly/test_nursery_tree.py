@@ -197,8 +197,9 @@ async def test_the_debug_tasks_endpoint_names_the_nursery_of_each_task(autojump_
 
 
 async def test_the_debug_tasks_endpoint_shows_what_each_task_awaits_and_for_how_long(autojump_clock: MockClock) -> None:
-    async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
-        nursery.start_soon(trio.sleep_forever, name="the one that hangs")
+    async with MemoryCluster(1) as cluster:
+        background = cluster.members[0].parts.task_times.root.child_nurseries[-2]
+        background.start_soon(trio.sleep_forever, name="the one that hangs")
         await trio.sleep(60)
         lines = json_text.loads(await debug_tasks(cluster, cluster.members[0], "?json"))
         (hangs,) = (line for line in lines if line["name"] == "the one that hangs")
@@ -206,7 +207,6 @@ async def test_the_debug_tasks_endpoint_shows_what_each_task_awaits_and_for_how_
         (ticks,) = (line for line in lines if line["name"].endswith("_tick"))
         assert ticks["waits_seconds"] == 0
         assert ticks["waits_for"] == "sleep_until"
-        nursery.cancel_scope.cancel()
 
 
 async def test_startup_fails_if_the_address_is_in_use_and_succeeds_once_it_is_free(autojump_clock: MockClock) -> None:

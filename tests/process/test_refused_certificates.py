@@ -191,7 +191,9 @@ def test_auth_enable_names_what_each_member_leaves_open(tmp_path):
         return ctl(closed, "auth", "enable", "--user=root:pw").stderr.splitlines()
 
     with running(*members):
+        assert request(exposed, "GET", "/debug/unprotected") == 200
         peer, v2 = enable_auth(closed)
+        assert request(closed, "GET", "/debug/unprotected") == 400  # no user is named
         assert peer.startswith(f"Warning: member m2: http://0.0.0.0:{exposed.peer_port} requires no peer certificate")
         assert v2.startswith("Warning: member m3: the v2 API")
         assert (

@@ -37,7 +37,7 @@ async def enable(call: Invocation) -> None:
     """
     from trioetcd.cli.ctl.unprotected import find_unprotected  # noqa: PLC0415 # keeps the other commands fast
 
-    members = (await call.client.member_list()).members  # afterwards, this needs a login
+    warnings = await find_unprotected(call)
     try:
         await call.client.call(m.AuthEnableRequest())
     except EtcdError as error:
@@ -48,8 +48,7 @@ async def enable(call: Invocation) -> None:
         await call.client.call(m.AuthUserGrantRoleRequest(user="root", role="root"))
         await call.client.call(m.AuthEnableRequest())
     click.echo("Authentication Enabled")
-    call.lift_timeout()
-    for warning in await find_unprotected(call.settings, members):
+    for warning in warnings:
         click.echo(escape_text(f"Warning: {warning}"), err=True)
 
 

@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from trioetcd.node.calls import CallContext
 from trioetcd.node.components import Components
 from trioetcd.scheduling.fairness.flows import Client
 from trioetcd.scheduling.fairness.ranking import busiest, load_of
@@ -39,11 +38,8 @@ class ClientTable:
         self._lock = trio.Lock()
         self._table: Mapping[str, Any] = {}
 
-    async def get(self, context: CallContext) -> Mapping[str, Any]:
-        """Return the table after up to `SAMPLE_SECONDS`. Raises `ApiError` unless the caller is root or auth is off."""
-        authenticator = self._components.authenticator
-        await authenticator.wait_known(context)
-        authenticator.check_root(context)
+    async def get(self) -> Mapping[str, Any]:
+        """Return the table after up to `SAMPLE_SECONDS`. It names users, so it is only for root."""
         outdated = self._table
         async with self._lock:
             if self._table is outdated:
