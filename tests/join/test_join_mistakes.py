@@ -72,3 +72,4 @@ async def test_a_restarted_member_keeps_running_and_rarely_repeats_a_refused_log
     log = await join(connect, "http://m2:2380", is_new=False)
     assert attempts_min <= len(attempts) <= attempts_max
     assert len(log.having("cannot confirm the promotion")) == 1
+    assert len(log.having("correct the endpoints or the login")) == (attempts_max < 100)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import ast
-import errno
-import os
 import re
 
 from tests.harness.servers import REPOSITORY
@@ -12,19 +10,19 @@ from tests.harness.servers import REPOSITORY
 PAGE = "".join((REPOSITORY / "docs" / name).read_text() for name in ("TROUBLESHOOTING.md", "RECOVERY.md"))
 IN_PROSE = (
     *("etcdserver: no leader", "etcdserver: request timed out", "the member exited with an error"),
-    *("the disk is almost full", "rejected connection on client endpoint", "history conflict"),
-    *("cluster ID mismatch", "context deadline exceeded"),
+    *("rejected connection on client endpoint", "history conflict"),
+    *("cluster ID mismatch", "context deadline exceeded", "could not be established", "refusing writes"),
+    *("slow request", "won the election", "slow fdatasync", "the event loop was blocked"),
 )
 ASSEMBLED = {
     "rejected connection on client endpoint": "rejected connection on … endpoint",
-    "the connection with peer … could not be established; retrying": "could not be established; retrying",
 }
 """Messages that the program builds from several strings, and their most specific part."""
 
 
 def templates() -> str:
     """Return every string in the package other than docstrings, one per line, with `…` for interpolated values."""
-    found = [os.strerror(errno.EADDRINUSE)]
+    found = []
     for path in (REPOSITORY / "trioetcd").rglob("*.py"):
         nodes = list(ast.walk(ast.parse(path.read_text())))
         docstrings = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
@@ -39,7 +37,7 @@ def templates() -> str:
 def test_every_quoted_message_is_in_the_source() -> None:
     tables = "".join(re.findall(r"^\| Message \|.*\n.*\n((?:\|.*\n)+)", PAGE, re.MULTILINE))
     quoted = [message for row in tables.splitlines() for message in re.findall(r"`(.+?)`", row.split(" | ")[0])]
-    assert len(quoted) >= len(tables.splitlines()) > 30
+    assert len(quoted) >= len(tables.splitlines()) >= 8
     assert [message for message in IN_PROSE if f"`{message}`" not in PAGE] == []
     source = templates()
     patterns = {

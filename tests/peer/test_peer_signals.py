@@ -72,6 +72,7 @@ async def test_a_peer_that_refuses_only_new_connections_is_logged(autojump_clock
     assert one.is_active(2)
     (entry,) = (one for one in cluster.capture.entries if "new connections to a peer fail" in one["event"])
     assert "no route to http://m2:2380" in entry["reason"]
+    assert "before you restart any member" in entry["remedy"]
 
 
 async def test_a_frozen_peer_causes_no_clock_warning(autojump_clock, cluster) -> None:

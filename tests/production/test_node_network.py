@@ -48,6 +48,20 @@ async def test_two_listeners_can_share_a_port_only_if_port_sharing_is_enabled(ho
             await TcpNetwork().listen(urls)
 
 
+@pytest.mark.parametrize("remedy", ["stop the program that listens there", "choose another address"])
+async def test_following_the_remedy_for_an_address_in_use(remedy: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        urls = parse_urls(f"http://127.0.0.1:{other.getsockname()[1]}")
+        with pytest.raises(OSError, match=f"Address already in use; .*{remedy}"):
+            await TcpNetwork().listen(urls)
+        if remedy.startswith("stop"):
+            other.close()
+        else:
+            urls = parse_urls("http://127.0.0.1:0")
+        (listener,) = await TcpNetwork().listen(urls)
+        await listener.aclose()
+
+
 async def test_a_duplicate_address_is_bound_once() -> None:
     network = TcpNetwork()
     (first,) = await network.listen(parse_urls("http://0.0.0.0:0"))

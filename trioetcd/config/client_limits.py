@@ -18,7 +18,7 @@ from typing import Any, Final, Literal
 
 import yaml
 
-from trioetcd.config.errors import ConfigError
+from trioetcd.config.errors import ConfigError, unreadable
 from trioetcd.config.yaml_nodes import NULL, compose, merged_entries, type_name
 from trioetcd.scheduling.fairness.limits import LOCAL, Entry, Limits, Network
 
@@ -35,7 +35,7 @@ def read_limits_file(path: Path, read: Callable[[Path], bytes]) -> bytes:
     try:
         return read(path)
     except OSError as error:
-        raise ConfigError(f"--client-limits-file={path} cannot be read: {error.strerror or error}") from error
+        raise ConfigError(unreadable(f"--client-limits-file={path}", path, error)) from error
 
 
 def parse_limits(content: bytes, path: Path) -> Limits:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shlex
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 
 from trioetcd.config.advice import advise
 
@@ -22,6 +26,18 @@ class ConfigError(Exception):
 
 class StartRefused(Exception):
     """Startup failed for a reason that the operator can fix, such as damaged data or a port in use."""
+
+
+def unreadable(origin: object, path: Path, error: OSError) -> str:
+    """Return the message for a file that a setting names. `origin` is the setting, as in `--key-file=a.key`."""
+    cause = f"{origin} cannot be read: {error.strerror or error}"
+    if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.EISDIR):
+        relative = "" if path.is_absolute() else ", which is relative to the working directory"
+        return f"{cause}; correct the path{relative}"
+    if error.errno == errno.EACCES and sys.platform != "win32":
+        command = shlex.join(["chown", str(os.geteuid()), str(path.absolute())])
+        return f"{cause}; let this process's user read the file and enter its directories, as with `{command}`"
+    return cause
 
 
 def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from trioetcd.config.errors import ConfigError
+from trioetcd.config.errors import ConfigError, unreadable
 from trioetcd.config.text_files import decode_text
 
 PASSWORD_BYTES_MAX: Final = 72
@@ -21,7 +21,7 @@ def read_password_file(path: Path, origin: str) -> str:
         with path.open("rb") as file:
             content = file.read(_FILE_BYTES_MAX + 1)
     except OSError as error:
-        raise ConfigError(f"{origin} cannot be read: {error.strerror or error}") from error
+        raise ConfigError(unreadable(origin, path, error)) from error
     if len(content) > _FILE_BYTES_MAX:
         raise ConfigError(f"{origin} {_TOO_LONG}")
     password = decode_text(content, origin).rstrip("\r\n")

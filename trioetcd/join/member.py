@@ -31,6 +31,10 @@ from trioetcd.log import Logger
 from trioetcd.storage.vacancies import is_replacement
 from trioetcd.util.stopping import until_stopped
 
+_UNCONFIRMED_REMEDY: Final = (
+    "; correct the endpoints or the login with which this member joins, and restart it. Until then, a voter works "
+    "normally, but a learner is not promoted"
+)
 _REFUSED_SECONDS_MAX: Final = 60.0
 """A refusal lasts until an operator acts, and each attempt may cost the cluster a password check."""
 
@@ -176,7 +180,8 @@ async def _become_voter(cluster: Cluster, config: MemberConfig, status: _Status,
                     log.info("this member was promoted to voter", member_id=f"{own.ID:x}")
             return
         except (EtcdError, ChangeRefused, ValueError) as error:
-            report(f"cannot confirm the promotion, retrying: {error}")
+            remedy = _UNCONFIRMED_REMEDY if is_final(error) else ""
+            report(f"cannot confirm the promotion, retrying: {error}{remedy}")
             seconds = min(2 * seconds, _REFUSED_SECONDS_MAX) if is_final(error) else RETRY_SECONDS
         await trio.sleep(seconds)
 

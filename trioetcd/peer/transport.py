@@ -192,5 +192,8 @@ class Transport:
     def _log_full(self, member_id: int) -> None:
         if (held_back := self.throttle.admit(("full", member_id))) is not None:
             self._log.warning(
-                "dropped messages for a peer: its queue is full", peer_id=f"{member_id:x}", held_back=held_back
+                "dropped messages for a peer: its queue is full",
+                peer_id=f"{member_id:x}",
+                held_back=held_back,
+                remedy="check that peer's disk and network; nothing is lost, because Raft sends the data again",
             )

@@ -22,6 +22,7 @@ Listener = trio.abc.Listener[trio.SocketStream]
 
 _BACKLOG: Final = 65_535
 """The kernel caps this at its configured maximum."""
+_IN_USE_REMEDY = "; stop the program that listens there, which `ss -lnp` shows on Linux, or choose another address"
 
 
 class TcpNetwork:
@@ -50,7 +51,8 @@ class TcpNetwork:
             except OSError as error:
                 for listener in listeners:
                     await listener.aclose()
-                raise OSError(error.errno, f"listen {url}: {error.strerror or error}") from error
+                remedy = _IN_USE_REMEDY if error.errno == errno.EADDRINUSE else ""
+                raise OSError(error.errno, f"listen {url}: {error.strerror or error}{remedy}") from error
             same = [url] if url.has_any_port else [other for other in urls if other.place == url.place]
             listeners += self._secured(found, same)
         return listeners

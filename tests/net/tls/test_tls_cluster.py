@@ -197,7 +197,7 @@ async def test_the_client_reports_the_cause_of_a_tls_misconfiguration(
         (endpoint,) = network.endpoints
         mine = tls_of(authority)
         with trio.fail_after(25):  # these errors must not be retried for the usual 30 s
-            await refused([endpoint], Tls(ca=mine.ca), "requires a client certificate, and none was sent")
+            await refused([endpoint], Tls(ca=mine.ca), "and none was sent; pass a certificate and its key")
             await refused([endpoint], Tls(cert=mine.cert, key=mine.key), "server certificate is not accepted")
             await refused([endpoint], replace(mine, server_name="other"), "not valid for 'other'")
             await refused([f"http://{endpoint}"], None, "use https://")

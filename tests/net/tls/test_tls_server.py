@@ -76,7 +76,7 @@ async def test_allowed_common_names_and_hostnames_are_enforced(authority: Author
     assert not await accepts(allowing(allowed_names=("other", "member")), member)
     refusal = await accepts(allowing(allowed_names=("other",)), member)
     assert "client certificate authentication failed: common name 'member'" in refusal
-    assert "expected other" in refusal
+    assert "expected other; use such a certificate, or allow this one's name" in refusal  # as the first line does
     for host in ("M1.example.org", "a.wild.org", "10.0.0.1"):
         assert not await accepts(allowing(allowed_hostnames=(host,)), member)
     for host in ("m2.example.org", "a.b.wild.org", "wild.org", "10.0.0.2", "member"):
@@ -89,6 +89,9 @@ async def test_the_source_address_of_a_peer_must_match_the_peer_certificate(auth
         assert not await accepts(config, client_context(authority, authority.issue(*hosts)))
     refusal = await accepts(config, client_context(authority, authority.issue("10.0.0.1")))
     assert "does not match the peer's address 127.0.0.1" in refusal
+    assert "add that address to it, or pass --peer-skip-client-san-verification" in refusal
+    unchecked = TlsConfig(own=config.own, trusted_ca=authority.file, checks_address=False)
+    assert not await accepts(unchecked, client_context(authority, authority.issue("10.0.0.1")))
 
 
 async def test_a_peer_on_a_unix_socket_has_no_address_to_match(authority: Authority) -> None:

@@ -105,4 +105,6 @@ class ConnectionLimit:
     def _warn(self, message: str) -> None:
         if (held_back := self._throttle.admit(message)) is not None:
             cause = {"cause": "the memory limit"} if self._limit < self._connections_max else {}
-            self._log.warning(message, limit=self._limit, held_back=held_back, **cause)
+            limit = cause.get("cause", "the hard limit on open files (LimitNOFILE, or `ulimit -n` as root)")
+            remedy = f"fix the clients that leak connections, or raise {limit}"
+            self._log.warning(message, limit=self._limit, held_back=held_back, **cause, remedy=remedy)

@@ -16,7 +16,9 @@ _EXPLANATIONS: Final = {
     "https proxy request": _NO_TLS,
     "record layer failure": _NO_TLS,
     "peer did not return a certificate": "a client certificate is required, and none was sent",
-    "alert certificate required": "the server requires a client certificate, and none was sent",
+    "alert certificate required": (
+        "the server requires a client certificate, and none was sent; pass a certificate and its key"
+    ),
     "alert bad certificate": _REJECTED,
     "alert certificate unknown": _REJECTED,
     "alert certificate expired": f"{_REJECTED} as expired",

@@ -45,6 +45,7 @@ class SlowWork:
                 took=f"{seconds:.3f}s",
                 expected_duration=f"{SLOW_SYNC_SECONDS:g}s",
                 held_back=held_back,
+                remedy="use a faster disk, or a separate one for --wal-dir",
             )
 
     def note_apply(self, seconds: float, run: Sequence[Committed]) -> None:
@@ -59,6 +60,7 @@ class SlowWork:
                 requests=len(requests),
                 first=subject_of(requests[0].op) if requests else None,
                 held_back=held_back,
+                remedy="split large transactions and deletions, or give the member more CPU",
             )
 
     def _remember(self, kind: str, seconds: float) -> None:
