@@ -4,7 +4,7 @@ Each host has its own /etc, /opt, /home, /var/lib and /usr/local, and cannot rea
 reader is an unprivileged user. Python, pip, useradd, curl and Prometheus are real. The programs in `stand_ins` replace:
 
     ssh, scp    enter the other host's namespaces; nothing is encrypted or authenticated
-    python3     runs the supported Python, because this machine's distribution may have an older one
+    python3.14  runs the supported Python, in place of the one that contrib/install-python.sh downloads
     sudo        changes to root, and resets the environment
     apt-get     does nothing for packages that the machine has, and unpacks Debian's Prometheus
     systemctl   runs a unit's command with its user, environment, state directory, readiness and restart delay; it

@@ -63,6 +63,7 @@ def reader(downloads: Path, tmp_path: Path) -> Iterator[Session]:
     prefix = subprocess.check_output([python(PYTHON_VERSION), "-c", "import sys; print(sys.base_prefix)"], text=True)
     with four_hosts(tmp_path, prefix.strip()) as session:
         session.run(f"tar -xf {SHARED / SDIST} && cd trioetcd-{__version__}")
+        session.run("test -s contrib/install-python.sh && : > contrib/install-python.sh")  # the hosts have no internet
         yield session
 
 

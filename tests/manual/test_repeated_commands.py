@@ -112,7 +112,7 @@ def test_a_failed_snapshot_is_not_followed_by_decrypting_the_previous_one(page):
 
 def test_the_tutorial_installs_the_wheel_that_it_has_just_built(page):
     block = block_with(page, "pip wheel", "2. Install", "TUTORIAL.md").replace("build/bin/pip", "pip")
-    before = "touch -t 200101010000 trioetcd-9.whl; python3() { :; }; pip() { touch trioetcd-10.whl; }"
+    before = "touch -t 200101010000 trioetcd-9.whl; python3.14() { :; }; pip() { touch trioetcd-10.whl; }"
     assert paste(page, f'{block}echo "$PACKAGE"', before=before) == "trioetcd-10.whl\n"
 
 
