@@ -10,6 +10,8 @@ from pathlib import Path
 from textwrap import indent
 from urllib.parse import unquote, urlsplit
 
+from scripts import command_reference
+
 SOURCE = Path("site-source")  # `docs_dir` in mkdocs.yml
 SITE = Path("site")
 BUILD_SECONDS_MAX = 600
@@ -105,6 +107,7 @@ def main() -> None:
         if folder.exists():
             shutil.rmtree(folder)
     copy_sources()
+    (SOURCE / command_reference.PATH).write_text(command_reference.render(), encoding="utf-8")
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict"]
     try:
         status = subprocess.run(command, timeout=BUILD_SECONDS_MAX, check=False).returncode

@@ -1,4 +1,4 @@
-"""docs/CONFIGURATION.md matches the flag definitions."""
+"""docs/FLAGS.md matches the flag definitions."""
 
 from __future__ import annotations
 
@@ -7,15 +7,13 @@ import subprocess
 
 import pytest
 
-from scripts.flag_tables import PAGE, tables
+from scripts.flag_tables import PAGE, render
 from tests.harness.servers import command_of, etcd_binary
 from trioetcd.config.flags import BY_NAME
 
 
 def test_the_configuration_docs_match_the_flag_definitions() -> None:
-    assert PAGE.read_text().endswith(tables()), (
-        "docs/CONFIGURATION.md is out of date: run `python -m scripts.flag_tables`"
-    )
+    assert PAGE.read_text() == render(), "docs/FLAGS.md is out of date: run `make generate`"
 
 
 @pytest.mark.conformance

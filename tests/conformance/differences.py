@@ -4,7 +4,8 @@
 lists requests that cannot be sent to etcd 3.5.1, with the response expected from trioetcd.
 
 The keys are case names from the `test_conformance_*.py` files. In them, "alice" is a user with limited
-permissions. Each reason states trioetcd's behavior and how etcd compares.
+permissions. Each reason states trioetcd's behavior and how etcd compares. `page.py` publishes the reasons without the
+case names, so each must make sense alone.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ _UNKNOWN_ENUM_NAME = "An unknown enum name is treated as an unset field, as in e
 
 ON_PURPOSE: dict[str, str] = {
     "progress request with a future watch": (
-        "The progress notification is withheld, because a client would resume from a revision before the watch's "
-        "start. etcd 3.6.2 also withholds it (etcd issues 19487 and 20221)."
+        "A progress notification is withheld while a watch starts in the future, because a client would resume before "
+        "that start. etcd 3.6.2 also withholds it (etcd issues 19487 and 20221)."
     ),
     **dict.fromkeys(
         (
@@ -53,22 +54,22 @@ ON_PURPOSE: dict[str, str] = {
             *("denied to alice: /v3/kv/compaction", "denied to alice: /v3/maintenance/alarm"),
             *("denied to alice: /v3/maintenance/transfer-leadership", "denied to alice: /v3/maintenance/downgrade"),
         ),
-        "With auth enabled, these calls require a user with permission. etcd 3.5.1 does not check the caller; 3.5.28 "
-        "and later do (CVE-2026-33413, CVE-2023-32082).",
+        "With auth enabled, lease calls, compaction, member lists and maintenance calls require a user with "
+        "permission. etcd 3.5.1 does not check the caller; 3.5.28 and later do (CVE-2026-33413, CVE-2023-32082).",
     ),
     **dict.fromkeys(
         ("chunked, bare line feeds", "chunked, no size"),
-        "The line is rejected, with the error of etcd 3.5.36. etcd 3.5.1 accepts it (CVE-2025-22871).",
+        "A malformed chunk line is rejected, with the error of etcd 3.5.36. etcd 3.5.1 accepts it (CVE-2025-22871).",
     ),
     **dict.fromkeys(
         ("the headers b': b'", "the headers b'Content-Length:'", "the request line b'GET /health HTTP/1.01'"),
-        "h11 rejects the request, as RFC 9112 requires. Go's server accepts it.",
+        "h11 rejects a malformed header or request line, as RFC 9112 requires. Go's server accepts it.",
     ),
-    "an anonymous nested transaction": (
+    **dict.fromkeys(
+        ("an anonymous nested transaction", "alice's nested transaction"),
         "Permissions are checked in nested transactions. etcd 3.5.1 skips the check; 3.5.28 and later perform it "
-        "(CVE-2026-33343)."
+        "(CVE-2026-33343).",
     ),
-    "alice's nested transaction": "Permissions are checked in nested transactions (CVE-2026-33343).",
     "previous value of a put in a transaction": (
         "Returning the previous value requires read permission, as in etcd 3.5.30 and later (CVE-2026-44283)."
     ),
@@ -84,7 +85,7 @@ ON_PURPOSE: dict[str, str] = {
             *(f"{who}, /v3/maintenance/{what}" for who in STRANGERS for what in ("defragment 4", "hash 5")),
             *("snapshot without a token", "snapshot as alice", "snapshot with a bad token"),
         ),
-        "These auth errors have a specific status code, as in etcd 3.7. etcd 3.5.1 returns UNKNOWN.",
+        "Auth errors of Defragment, Hash and Snapshot have a specific code, as in etcd 3.7. 3.5.1 returns UNKNOWN.",
     ),
     **dict.fromkeys(
         ("anonymous, /v3/auth/status 6", "alice, /v3/auth/status 6", "auth status without a token"),
@@ -93,14 +94,14 @@ ON_PURPOSE: dict[str, str] = {
     **dict.fromkeys(
         (
             *("a watch without a token", "watches as alice", "a watch as an unknown user"),
-            "a rejected watch does not affect others",
+            *("a rejected watch does not affect others", "a rejected watch next to an active one"),
             *(f"alice watches {key!r} to {end!r}" for key, end in REFUSED_WATCHES),
         ),
-        "A rejected watch is reported with ID -1, as in later etcd releases, so that clients cannot confuse it with "
-        "another watch.",
+        "A rejected watch is reported with ID -1, as in later etcd releases. etcd 3.5.1 reports the ID of another "
+        "watch, which then appears to be canceled.",
     ),
     "a watch continues after its permission is revoked": (
-        "The watch is canceled. etcd keeps delivering keys that the user may no longer read."
+        "A watch is canceled when its user loses access. etcd keeps delivering keys that the user may no longer read."
     ),
     "a token issued in the future": (
         "A token with an issue time in the future is accepted, as in etcd 3.7, so that it works on a member whose "
@@ -146,11 +147,8 @@ ON_PURPOSE: dict[str, str] = {
         "Cancelling a downgrade succeeds when none is in progress, as in etcd 3.6 and later."
     ),
     "a watch with a bad token": (
-        "The cancel reason is the one that makes clients log in again, as in etcd 3.5.5 and later (etcd issue 12385)."
-    ),
-    "a rejected watch next to an active one": (
-        "A rejected watch is reported with ID -1, as in later etcd releases. etcd 3.5.1 reports the ID of another "
-        "watch, which then appears to be canceled."
+        "A watch with a bad token is canceled with the reason that makes clients log in again, as in etcd 3.5.5 and "
+        "later (etcd issue 12385)."
     ),
     "key requests with a token from an old auth revision": (
         "A token with an old auth revision gets the error that clients of later etcd releases recognize. etcd 3.5.1 "
@@ -187,21 +185,22 @@ ON_PURPOSE: dict[str, str] = {
         "lists it as a voter."
     ),
     "an update to a peer URL without a scheme": (
-        "The update is rejected, because no member could dial that URL. etcd stores any text."
+        "A member cannot be updated to a peer URL that no member could dial. etcd stores any text."
     ),
     "a grant that would leave wider access": (
-        "The grant is rejected. etcd adds it beside the wider one, which stays in effect."
+        "Narrowing a permission is rejected if the role has another range with the same first key, so revoke it "
+        "first. etcd adds the grant beside the wider one, which stays in effect."
     ),
     "updates of directories": (
         "The TTL of a v2 directory can be updated, as in etcd 3.4. etcd 3.5 returns 500 (etcd issue 13589)."
     ),
     **dict.fromkeys(
         ("POST /v2/keys/x", "POST /v2/keys", "POST /v2/members", "POST /v2/stats/self", "GET /v2/keys/"),
-        "Without --enable-v2, the body of the 404 names that flag.",
+        "Without --enable-v2, the 404 of a v2 path names that flag.",
     ),
     **dict.fromkeys(
         ("POST //v2/keys/x", "GET b'/v2//\\xff'"),
-        "The redirect has status 307, as in etcd 3.7. After etcd 3.5's 301, clients repeat a write without its value.",
+        "A v2 redirect has status 307, as in etcd 3.7. After etcd 3.5's 301, clients repeat a write without its value.",
     ),
     "text instead of a message": (
         "A JSON string in place of a message is rejected at its closing quote. etcd waits for the next byte."
@@ -211,9 +210,9 @@ ON_PURPOSE: dict[str, str] = {
         "connection without responding."
     ),
     "a query that is too long for the multiplexer": (
-        "The request is served. If it is the first of a connection, etcd serves it only over TLS."
+        "A connection's first request line may exceed 4 KiB. etcd allows that only over TLS."
     ),
-    "Expect on an unknown path": ("The connection stays open, because the request body arrived with the headers."),
+    "Expect on an unknown path": "After `Expect` on an unknown path, the connection stays open if the body arrived.",
 }
 
 OVER_GRPC: dict[str, str] = {
@@ -257,17 +256,16 @@ BESIDE_NEWEST: dict[str, str] = {
 """Deliberate differences from the newest etcd, over gRPC."""
 
 ROUTED_ON_PURPOSE: dict[str, str] = {
-    "/v3/standby": "etcd has no such RPC.",
+    "/v3/standby": "etcd has no `/v3/standby`.",
     **dict.fromkeys(
         ("/v3/kv/range:", "/v3/kv/range%3A", "/v3%2Fkv/range"),
-        "The request is served, as in etcd 3.5.1. etcd 3.7 responds with 404.",
+        "A path with an encoded slash or a final colon is served, as in etcd 3.5.1. etcd 3.7 responds with 404.",
     ),
     **dict.fromkeys(
         ("/v3/kv%2F%2Frange", "/v3/kv/%2E/range"),
-        "The path is decoded before it is cleaned, as in etcd 3.5.1, and so it is redirected. etcd 3.7 responds with "
-        "404.",
+        "A path is decoded before it is cleaned and redirected, as in etcd 3.5.1. etcd 3.7 responds with 404.",
     ),
-    **dict.fromkeys(("/v2/keys/a", "/ui/"), "The body of the 404 names the flag that enables the path."),
+    **dict.fromkeys(("/v2/keys/a", "/ui/"), "The 404 of a disabled path names the flag that enables it."),
 }
 """Paths that are routed differently from the newest etcd. `test_conformance_routing.py` checks them."""
 

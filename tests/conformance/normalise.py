@@ -9,7 +9,7 @@ These also differ between two runs of etcd:
 - `Sec-WebSocket-Accept`: derived from the client's key.
 - Spaces around the alarms in a status: Go's protobuf adds them at random in newer releases.
 
-A client can see these, so docs/DIFFERENCES.md lists them:
+A client can see these, so docs/DIFFERENCES.md mentions them:
 
 - `Content-Length` versus chunking in unary responses: each server chooses by its own buffer size. The length is still
   verified.

@@ -7,6 +7,7 @@ import re
 
 import yaml
 
+from scripts import command_reference
 from scripts.build_site import PUBLISHED
 from tests.harness.servers import REPOSITORY
 
@@ -48,4 +49,5 @@ def test_the_index_and_the_site_group_the_reference_alike() -> None:
 
 def test_every_page_is_listed_exactly_once() -> None:
     published = {path for pattern in PUBLISHED for path in REPOSITORY.glob(pattern) if path.suffix == ".md"}
+    published.add(REPOSITORY / command_reference.PATH)
     assert sorted(pages_in(NAV)) == sorted(path.relative_to(REPOSITORY).as_posix() for path in published)

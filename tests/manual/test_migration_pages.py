@@ -14,7 +14,7 @@ from tests.harness.certificates import Certificates
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
-from tests.manual.page import REPOSITORY, Page
+from tests.manual.page import Page
 from tests.process.client import ALL_KEYS, text
 from tests.process.writer import Writer
 from tests.third_party.kubernetes_load import LIFECYCLE, WRITERS, Load
@@ -147,14 +147,3 @@ def test_the_documented_commands_copy_keys_between_clusters(page: Page) -> None:
         source.put("a", "c")
         page.run(f'etcdctl() {{ trioetcd "$@"; }}\n{dump}')
         assert target.get_value("a") == b"c"
-
-
-@pytest.mark.slow
-def test_the_documented_command_imports_a_mapping(tmp_path: Path) -> None:
-    page, heading = Page("COMMANDS.md", tmp_path), "Importing a YAML or JSON mapping"
-    section = (REPOSITORY / "docs" / "COMMANDS.md").read_text().partition(f"## {heading}")[2]
-    (page.folder / "settings.yaml").write_text(section.partition("```yaml\n")[2].partition("```")[0])
-    with MemoryServer() as etcd, etcd.connect() as client:
-        page.environment["ETCDCTL_ENDPOINTS"] = etcd.endpoints[0]
-        page.run(*page.blocks(heading))
-        assert [pair.value for pair in client.get("app/", prefix=True).kvs] == [b"db.internal", b"1.10", b"no"]

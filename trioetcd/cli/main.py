@@ -17,6 +17,19 @@ from trioetcd import __version__
 from trioetcd.cli.commands import Commands, product_name
 from trioetcd.cli.ctl.shells import Bash, Fish
 
+_OPTION_NOTES = (
+    (
+        "Commands that may take long, such as txn, export, import, defrag and snapshot save, have no --command-timeout "
+        "unless you set one. endpoint, defrag and top apply it to each endpoint. It never ends a command that runs "
+        "until it is stopped, such as watch or lock, nor a load test or backup restore-prefix."
+    ),
+    (
+        "HTTPS_PROXY is http://[USER:PASSWORD@]HOST:PORT, and also applies to endpoints without TLS. Loopback is never "
+        "proxied. NO_PROXY lists addresses, networks and domains, separated by commas. Members never use a proxy."
+    ),
+    "Before the command's name, give a command's own boolean flag its value, as in --cluster=true endpoint health.",
+)
+
 atexit.register(gc.freeze)  # skips the final garbage collection, which would slow down every command
 add_completion_class(Bash)
 add_completion_class(Fish)
@@ -86,6 +99,9 @@ def options(context: click.Context) -> None:
     formatter = context.make_formatter()
     with formatter.section("Global options (also read from ETCDCTL_* environment variables)"):
         formatter.write_dl([record for option in OPTIONS if (record := option.get_help_record(context)) is not None])
+    for note in _OPTION_NOTES:
+        formatter.write_paragraph()
+        formatter.write_text(note)
     click.echo(formatter.getvalue(), nl=False)
 
 
@@ -101,6 +117,8 @@ def completion(context: click.Context, shell: str) -> None:
 
     It offers the first 1,000 or so entries of `ls`, or those that it can read in 0.7 s. Keys and values that contain
     control characters or start with - or ~ are not offered.
+
+    A completion is quoted for one evaluation, so check it before you pass the command to eval, watch or ssh.
     """
     kind = get_completion_class(shell)
     assert kind is not None, "click has these shells"

@@ -12,7 +12,7 @@ import pytest
 
 from tests.conformance.parsers import inputs
 from tests.conformance.parsers.both import Input, by_etcd, by_trioetcd, run_go
-from tests.harness.servers import REPOSITORY
+from tests.conformance.parsers.differences import PARSED_DIFFERENTLY
 from trioetcd.config.flags import BY_NAME, Support
 
 pytestmark = [pytest.mark.conformance, pytest.mark.slow]
@@ -62,16 +62,12 @@ def test_generated_input_agrees(generate: Callable[[Random], Input], tmp_path: P
 
 def listed_differences() -> list[tuple[Input, bool, bool]]:
     """Return each example in the manual's tables, and whether etcd and trioetcd are said to reject it."""
-    section = (REPOSITORY / "docs/DIFFERENCES.md").read_text().partition("\n## Parsing\n")[2].partition("\n## ")[0]
-    found = []
-    for table in section.split("\n### ")[1:]:
-        rows = [line.strip("| ").split(" | ") for line in table.splitlines() if line.startswith("| ")]
-        for case, etcd, ours in rows[1:]:
-            examples = [one or other for one, other in re.findall(r"`` (.+?) ``|`(.+?)`", case)]
-            assert examples, case
-            verdicts = etcd.startswith("Rejects"), ours.startswith("Rejects")
-            found += [(as_input(table.partition("\n")[0], example), *verdicts) for example in examples]
-    return found
+    return [
+        (as_input(heading, example), row.etcd.startswith("Rejects"), row.ours.startswith("Rejects"))
+        for heading, rows in PARSED_DIFFERENTLY.items()
+        for row in rows
+        for example in row.examples
+    ]
 
 
 def as_input(heading: str, example: str) -> Input:

@@ -55,7 +55,11 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
 
     COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through. A signal
     is passed on to all its processes, and the lock is kept until they have exited. If `lock` is killed, they get
-    SIGTERM, and SIGKILL after 5 seconds or a third of --ttl, whichever is shorter.
+    SIGTERM, and SIGKILL after 5 seconds or a third of --ttl, whichever is shorter. If the lock's lease is lost, they
+    get SIGTERM, and SIGKILL after 5 seconds.
+
+    `lock` cannot signal another user's processes, as under sudo. Outside Linux, it misses a process whose parent has
+    exited, and on Windows, killing `lock` stops nothing. If COMMAND exits by itself, its daemons keep running.
 
     Put flags before COMMAND. If COMMAND has a flag that `lock` has too, such as --user, put -- before COMMAND.
 

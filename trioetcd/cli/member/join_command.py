@@ -30,7 +30,8 @@ def join(context: click.Context, /, cluster: str, **parameters: Any) -> None:
     """Run a member that joins the existing cluster at the client URL.
 
     The member is added as a learner and promoted once it has caught up. All `trioetcd serve` flags are accepted, and
-    --initial-cluster is fetched from the cluster. To restart the member, use the same command or `trioetcd serve`.
+    --initial-cluster is fetched from the cluster. Restart the member with the same command, because `trioetcd serve`
+    would create an empty cluster if the data directory were lost.
 
     Without --cacert and --cert, an https URL is reached with --trusted-ca-file and the member's own certificate. If
     authentication is enabled, pass the credentials of a user with the root role.
