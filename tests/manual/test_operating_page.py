@@ -1,4 +1,4 @@
-"""Runs the commands in docs/OPERATING.md and docs/SPACE.md. Membership changes run under a write load."""
+"""Runs the commands in docs/OPERATING.md and docs/LIMITS.md. Membership changes run under a write load."""
 
 from __future__ import annotations
 
@@ -152,7 +152,7 @@ def test_a_database_over_quota_accepts_writes_after_the_documented_recovery(page
     page.start(f"{alone(page).strip()} {flags}")
     page.wait_serving(alone(page))
     last = fill(first)
-    (way_back,) = page.blocks("When the database is full", of="SPACE.md")
+    (way_back,) = page.blocks("When the database is full", of="LIMITS.md")
     page.environment["ETCDCTL_ENDPOINTS"] += f",localhost:{first.client_port}"  # operators list several
     page.run(way_back)
     assert int(everything(first)[1]["history"][0]) == last

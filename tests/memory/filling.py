@@ -107,7 +107,7 @@ def restart(members: Sequence[Server]) -> None:
 
 def recover(members: Sequence[Server]) -> None:
     """Compact as the manual says, and wait until the alarm has ended by itself."""
-    page = Page("SPACE.md", members[0].directory)
+    page = Page("LIMITS.md", members[0].directory)
     page.environment["ETCDCTL_ENDPOINTS"] = members[0].client_url
     (commands,) = page.blocks("When the database is full")
     required = "\n".join(line for line in commands.splitlines() if "# optional" not in line)
