@@ -86,6 +86,16 @@ async def apply_file(call: Invocation, file: Path, *, dry_run: bool, prune: bool
           batch: {roles: [app], password-env: BATCH_PASSWORD}
           worker: {roles: [app], no-password: true}
 
+    Each listed role gets exactly the listed permissions, and each listed user exactly the listed roles. The command
+    needs the root role, and also works against etcd. Run only one at a time.
+
+    access is read, write or readwrite. The keys are given by key, prefix, key with range-end (which is excluded), or
+    from-key. For binary keys, add -base64 to the field's name. The role root needs no entry under roles.
+
+    A new user needs password-file, which is relative to FILE, password-env, or no-password, for a user who logs in with
+    a certificate. Without --update-passwords, later runs do not read them. `auth export` cannot print these fields, so
+    add them before you apply an export to another cluster.
+
     FILE is validated before the first change, and each change is printed. If a run is interrupted, the next one
     completes it. The root user is never deleted, root and the caller keep the root role, and authentication stays on
     or off.
