@@ -257,7 +257,7 @@ def test_unusable_keys_prevent_startup(method: str, private: str, public: str, r
 @pytest.mark.parametrize(
     ("method", "wrong", "advice", "corrected"),
     [
-        ("HS256", "nowhere", "expected a key file", "secret"),
+        ("HS256", "nowhere", "correct the path", "secret"),
         ("RS256", "rsa.locked", "an unencrypted PEM private key for RS256", "rsa"),
         ("ES384", "p256", "an unencrypted PEM private key for ES384", "p384"),
     ],

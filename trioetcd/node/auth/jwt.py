@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key, l
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.config import StartRefused
 from trioetcd.config.auth import JwtTokens
+from trioetcd.config.errors import unreadable
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_key, read_public_key
 from trioetcd.storage.auth.access import AuthInfo
@@ -155,7 +156,7 @@ def _load_keys(
         key = _of_method(config, algorithm, load_pem_private_key(read_key(file, lambda _: data).encode(), None))
         return key, key.public_key()
     except OSError as error:
-        raise StartRefused(f"--auth-token: {path} cannot be read: {error.strerror}; expected a key file") from error
+        raise StartRefused(unreadable(f"--auth-token: {path}", path, error)) from error
     except (ValueError, TypeError, UnsupportedAlgorithm, jwt.PyJWTError) as error:
         what = "public" if config.private_key is None else "private"
         raise StartRefused(
