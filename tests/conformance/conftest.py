@@ -53,10 +53,14 @@ class PairKeeper:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Also run tests that are not JSON-specific over gRPC, against both etcd versions."""
+    """Also run tests that are not JSON-specific over gRPC, against both etcd versions.
+
+    The newest etcd makes gRPC against 3.5.1 redundant, except in `make test` and where a case differs from the newest.
+    That wire comes last, because pytest groups the tests of one pair by the position of their wire.
+    """
     if "wire" in metafunc.fixturenames:
         marker = metafunc.definition.get_closest_marker("wires")
-        wires = [wire for wire in (JSON, GRPC, NEWEST) if marker is None or wire.name in marker.args]
+        wires = [wire for wire in (JSON, NEWEST, GRPC) if marker is None or wire.name in marker.args]
         quick = QUICK_WIRES.get(metafunc.definition.path.stem.removeprefix("test_conformance_"), ())
         wires = [pytest.param(wire, marks=() if wire in quick else pytest.mark.slow) for wire in wires]
         metafunc.parametrize("wire", wires, ids=lambda wire: wire.name, scope="module")

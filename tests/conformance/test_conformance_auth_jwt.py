@@ -76,7 +76,7 @@ CASES = (
 
 
 @pytest.mark.slow
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_jwt_authentication_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

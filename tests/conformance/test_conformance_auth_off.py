@@ -39,7 +39,7 @@ AUTH = (
 
 
 @pytest.mark.slow
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", AUTH, ids=lambda case: case.name)
 def test_requests_before_auth_is_enabled_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

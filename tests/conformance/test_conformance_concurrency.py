@@ -206,25 +206,25 @@ ELECTIONS_THAT_WAIT = (
 )  # fmt: skip
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", LOCKS, ids=lambda case: case.name)
 def test_locks_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", LOCKS_THAT_WAIT, ids=lambda case: case.name)
 def test_contended_locks_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", ELECTIONS, ids=lambda case: case.name)
 def test_elections_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", ELECTIONS_THAT_WAIT, ids=lambda case: case.name)
 def test_contended_elections_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -189,7 +189,7 @@ COMPACTION = (
 
 
 @pytest.mark.slow
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", PUT, ids=lambda case: case.name)
 def test_put_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
@@ -217,7 +217,7 @@ def test_compaction_matches_etcd(check: Callable[[Case], None], case: Case) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 def test_a_response_with_many_keys_matches_etcd(check: Callable[[Case], None]) -> None:
     """The response is about 50 kB, and is requested with and without a limit."""
     fill = [put(f"many{number:04d}", "x" * 100, prev_kv=True) for number in range(200)]

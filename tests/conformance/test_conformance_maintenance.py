@@ -264,19 +264,19 @@ def test_version_dependent_maintenance_calls_match_the_newest_etcd(check: Callab
     check(case)
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", [*ALARMS, *LEADERSHIP, *OTHERS], ids=lambda case: case.name)
 def test_maintenance_calls_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", DOWNGRADES, ids=lambda case: case.name)
 def test_downgrades_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("request_body", [{}, {"x": 1}], ids=["empty request", "unknown field"])
 def test_snapshots_match_etcd(check: Callable[[Case], None], request_body: dict[str, int]) -> None:
     """If both databases fit in one blob, the streams differ only in the blob contents."""

@@ -48,6 +48,6 @@ FULL = case(
 )
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 def test_exceeding_the_quota_matches_etcd(check: Callable[[Case], None]) -> None:
     check(FULL)

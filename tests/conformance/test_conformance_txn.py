@@ -191,7 +191,7 @@ OPERATIONS = (
 
 
 @pytest.mark.slow
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", COMPARE, ids=lambda case: case.name)
 def test_txn_comparisons_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

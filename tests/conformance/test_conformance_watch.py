@@ -253,7 +253,7 @@ def test_watch_over_websocket_matches_etcd(check: Callable[..., None], case: Cas
     check(case, transport=WebSocketStream)
 
 
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 def test_compaction_during_a_watch_matches_etcd(check: Callable[[Case], None]) -> None:
     steps = (Open((watch("w1"),)), CREATED, put("w1"), EVENT, compact("$REV"), put("w1"), EVENT)
     past = (Open((watch("w1", start_revision="$REV-1"),), stream="past"), Take(2, stream="past"))
@@ -261,6 +261,6 @@ def test_compaction_during_a_watch_matches_etcd(check: Callable[[Case], None]) -
 
 
 @pytest.mark.slow(quick_cases=1)
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
+@pytest.mark.wires("json", "newest")
 def test_watch_fragmentation_matches_etcd(check: Callable[[Case], None]) -> None:
     check(case("four values of 700 kB", *FRAGMENTS))
