@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import secrets
 import signal
 import sys
@@ -15,8 +16,16 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Mapping
 from pkgutil import resolve_name
+from random import Random
 
 SEED_SECONDS_MAX = 60  # of CPU time
+SEED_VARIABLE = "TRIOETCDTEST_SEED"
+"""Set by `python -m tests long-tests --seed`."""
+
+
+def drawn_seeds() -> list[int]:
+    """Return ten seeds for a long test, which differ with each release. They are above the fixed seeds that CI runs."""
+    return Random(int(os.environ.get(SEED_VARIABLE, "0"))).sample(range(1000, 10**9), 10)
 
 
 def run_seeds(run_seed: Callable[[int], Mapping[str, int] | None], description: str | None) -> int:

@@ -14,6 +14,7 @@ import trio
 from etcd3gw.exceptions import ConnectionFailedError
 
 from tests.client.flavors import FLAVORS
+from tests.harness.seeds import drawn_seeds
 from trioetcd.client import EtcdError, Unavailable, put_op
 from trioetcd.scheduling.slicing import SLICE_SIZE
 from trioetcd.testing.server import MemoryServer
@@ -30,7 +31,7 @@ WRITES = {
 
 @pytest.mark.slow(unless={"seed": 0})
 @pytest.mark.long(when=lambda seed: seed > 3)
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", [*range(4), *drawn_seeds()])
 def test_a_write_is_applied_once_while_leases_expire(seed):
     async def main():
         async with VirtualEtcd(seed=seed).running() as etcd:

@@ -6,6 +6,7 @@ from contextlib import nullcontext
 
 import pytest
 
+from tests.harness.seeds import drawn_seeds
 from tests.testing.planted_programs import PROGRAMS, Violation
 from trioetcd.testing.aio_virtual import AioVirtualEtcd
 
@@ -43,6 +44,6 @@ def test_a_quarter_of_the_seeds_find_the_bug(program):
 
 
 @pytest.mark.long(when=lambda seed: seed > 1)
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_program_passes_and_makes_progress(program, seed):
     assert run(program, seed, is_fixed=True) > 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.harness.seeds import drawn_seeds
 from tests.testing.aio.planted_deployment import BUGS, deploy
 from tests.testing.planted_programs import Violation
 from trioetcd.testing import AioVirtualEtcd
@@ -51,6 +52,6 @@ def test_a_quarter_of_the_seeds_find_the_bug(bug):
 
 
 @pytest.mark.long(when=lambda seed: seed > 1)
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_service_passes_and_makes_progress(seed):
     assert run(None, seed) > 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.harness.seeds import drawn_seeds
 from tests.testing.aio.planted_replicas import CALLS, PROGRAMS
 from tests.testing.planted_programs import Violation
 from trioetcd.testing.aio_virtual import AioVirtualEtcd
@@ -44,6 +45,6 @@ def test_a_quarter_of_the_seeds_find_the_bug(program, call):
 
 
 @pytest.mark.long(when=lambda seed: seed > 1)
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_program_passes_and_makes_progress(program, call, seed):
     assert run(program, call, seed, is_fixed=True) > 0
