@@ -1,8 +1,7 @@
 """Runs the long checks that CI leaves out, and prints one summary.
 
-The matrices and the random runs get a seeded share of a fixed CPU time, which is planned for 130 minutes on two cores.
-`--full` runs them completely. If an identity rule has changed since the previous release, the matrix of starts is
-always complete.
+The matrices and the random runs get a seeded share of a fixed CPU time, which is planned for about 90 minutes on two
+cores. `--full` runs them completely, and leaves out nothing for being unchanged or for having passed in CI.
 
 Results are saved after each check, so the same command resumes after an interruption. A result counts only for the
 source that it was made with. A failed check is not repeated, because another seed would hide the failure: fix the
@@ -25,11 +24,14 @@ import time
 from contextlib import closing, suppress
 from pathlib import Path
 
+from tests.changes import ci_record, has_changed
+from tests.fuzz.sources import sources_of
+from tests.fuzz.targets import TARGETS
 from tests.harness.releases import PREVIOUS
 from tests.harness.samples import DIFFERS
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import SKIPPED_EXIT_CODE
-from tests.release_plan import Lane, full_checks, have_identity_rules_changed, routine_checks
+from tests.release_plan import CONTAINER_FILES, PYTHON_IN_CI, Lane, full_checks, routine_checks
 
 _POLL_SECONDS = 0.02
 _CLEANUP_SECONDS = 30
@@ -169,6 +171,15 @@ def print_summary(checks, results, skipped, source):
     print(f"{passed} of {len(checks)} checks passed on source {source}{exceptions}")
 
 
+def plan_routine(seed):
+    if not (needs_kubelet := has_changed(CONTAINER_FILES)):
+        print(f"`kubelet` is left out, because the image and the manifests are those of {PREVIOUS}.")
+    if has_ci_passed := (record := ci_record()) is not None and record.exists():
+        print(f"`python {PYTHON_IN_CI}` is left out, because .ci/run has passed on this commit.")
+    changed = [name for name in TARGETS if has_changed(sources_of(name))]
+    return routine_checks(seed, changed_parsers=changed, needs_kubelet=needs_kubelet, has_ci_passed=has_ci_passed)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", help="run only these checks, or groups such as `fuzz` (default: all)")
@@ -182,9 +193,7 @@ def main():
     if arguments.jobs < 1:
         parser.error("--jobs must be at least 1")
     seed = seed_of(arguments.folder)
-    if needs_whole_matrix := not arguments.full and have_identity_rules_changed():
-        print(f"An identity rule may have changed since {PREVIOUS}, so the whole matrix of starts runs in addition.")
-    checks = full_checks(seed) if arguments.full else routine_checks(seed, needs_whole_matrix=needs_whole_matrix)
+    checks = full_checks(seed) if arguments.full else plan_routine(seed)
     if unknown := set(arguments.names) - {part for name, check in checks.items() for part in (name, check.words[0])}:
         parser.error(f"unknown checks: {', '.join(sorted(unknown))}; choose from {', '.join(checks)}")
     options = {"source": source_digest(), "jobs": arguments.jobs, "keeps_earlier": arguments.keep_earlier}

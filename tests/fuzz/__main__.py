@@ -1,4 +1,7 @@
-"""Coverage-guided fuzzing: `python -m tests.fuzz TARGET [LIBFUZZER_OPTION | CRASH_FILE]...`. Requires atheris."""
+"""Coverage-guided fuzzing: `python -m tests.fuzz TARGET [LIBFUZZER_OPTION | CRASH_FILE]...`. Requires atheris.
+
+Each target's corpus is kept in the tests' cache, so a run continues where the last one stopped.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.harness.programs import cache_folder
 from tests.harness.tiers import SKIPPED_EXIT_CODE
 
 
@@ -27,12 +31,13 @@ def main() -> None:
         with suppress(*target.errors):
             target.parse(data)
 
-    with TemporaryDirectory(prefix="fuzz-") as folder, TemporaryDirectory(prefix="fuzz-") as corpus:
+    (corpus := cache_folder() / "fuzz" / name).mkdir(parents=True, exist_ok=True)
+    with TemporaryDirectory(prefix="fuzz-") as folder:
         target = TARGETS[name](Path(folder))
         for number, sample in enumerate(target.samples):
-            Path(corpus, str(number)).write_bytes(sample)
+            (corpus / f"sample-{number}").write_bytes(sample)
         if all(option.startswith("-") for option in options):
-            options.append(corpus)
+            options.append(str(corpus))
         atheris.Setup([program, "-max_total_time=60", "-timeout=10", "-rss_limit_mb=1024", *options], parse)
         atheris.Fuzz()
 

@@ -14,17 +14,20 @@ import pytest
 
 from tests import release
 from tests.__main__ import RUNNERS
+from tests.changes import ci_record, has_changed
+from tests.fuzz.sources import sources_of
+from tests.fuzz.targets import TARGETS
 from tests.harness.samples import DIFFERS, sampled
+from tests.harness.seeds import SEED_VARIABLE, drawn_seeds
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import require
 from tests.release_plan import (
     BUDGET_SECONDS,
-    IDENTITY_RULES,
+    FUZZ_SECONDS,
     SHARES,
     Check,
     Lane,
     full_checks,
-    have_identity_rules_changed,
     routine_checks,
 )
 from tests.starts.cases import SUITES
@@ -38,9 +41,10 @@ OPTIONS = {
 }
 
 
-@pytest.mark.parametrize("checks", [FULL, ROUTINE], ids=["full", "routine"])
-def test_every_long_run_is_part_of_a_release(checks):
-    assert {check.words[0] for check in checks.values()} == RUNNERS.keys() - {"release"}
+def test_every_long_run_is_part_of_a_release():
+    full, routine = ({check.words[0] for check in checks.values()} for checks in (FULL, ROUTINE))
+    assert full == RUNNERS.keys() - {"release", "costs"}
+    assert routine == full - {"simulation"}  # which `coverage` runs
 
 
 @pytest.mark.slow
@@ -52,12 +56,20 @@ def test_each_run_has_the_options_that_a_release_passes(runner):
     assert {option for name, option in OPTIONS if name == runner} <= set(re.findall(r"--[a-z-]+", usage))
 
 
-def test_a_routine_release_fits_into_130_minutes_on_two_cores():
-    """The sum holds for any order, because a core is idle only at the end, during at most one check."""
-    minutes = {lane: [check.minutes for check in ROUTINE.values() if check.lane is lane] for lane in Lane}
-    serial, others = sum(minutes[Lane.REAL_TIME]), minutes[Lane.BACKGROUND]
-    total = sum(minutes[Lane.ALONE]) + max(serial, (serial + sum(others) + max(others)) / 2)
-    assert total <= 130, "lower BUDGET_SECONDS in tests/release_plan.py, or make a check faster"
+def planned_minutes(checks):
+    """Return when the last check ends on two cores, if each takes its estimated time."""
+    waiting, ends, now = dict(checks), {}, 0
+    while waiting or ends:
+        while name := release.next_check(waiting, {one: checks[one] for one in ends}, 2):
+            ends[name] = now + waiting.pop(name).minutes
+        now = ends.pop(min(ends, key=ends.get))
+    return now
+
+
+@pytest.mark.parametrize(("needs_kubelet", "minutes_max"), [(False, 90), (True, 95)])
+def test_a_routine_release_fits_into_its_time_on_two_cores(needs_kubelet, minutes_max):
+    total = planned_minutes(routine_checks(0, needs_kubelet=needs_kubelet, has_ci_passed=True))
+    assert total <= minutes_max, "lower BUDGET_SECONDS in tests/release_plan.py, or make a check faster"
 
 
 def test_coverage_and_simulation_run_different_seeds():
@@ -65,16 +77,40 @@ def test_coverage_and_simulation_run_different_seeds():
         first, count = (int(words[words.index(option) + 1]) for option in ("--seed", "--count"))
         return range(first, first + count)
 
-    for checks in (ROUTINE, FULL):
-        simulated = [seeds(check.words) for check in checks.values() if check.words[0] == "simulation"]
-        assert simulated
-        assert not any(seed in others for seed in seeds(checks["coverage"].words) for others in simulated)
+    simulated = [seeds(check.words) for check in FULL.values() if check.words[0] == "simulation"]
+    assert simulated
+    assert not any(seed in others for seed in seeds(FULL["coverage"].words) for others in simulated)
 
 
 def test_the_sampled_checks_divide_the_budget():
     seconds = [int(ROUTINE[name].words[-1].partition("=")[2]) for name in SHARES]
     assert BUDGET_SECONDS - len(SHARES) < sum(seconds) <= BUDGET_SECONDS
-    assert min(seconds) >= 10  # libFuzzer takes zero for no limit
+    assert min(seconds) >= 10
+
+
+@pytest.mark.parametrize("changed", [(), ("wal", "json"), tuple(TARGETS)], ids=["none", "two", "all"])
+def test_the_fuzzers_spend_their_time_on_the_changed_parsers(changed):
+    checks = routine_checks(0, changed_parsers=changed)
+    seconds = {name: int(checks[f"fuzz {name}"].words[-1].partition("=")[2]) for name in TARGETS}
+    assert min(seconds.values()) > 0  # libFuzzer takes zero for no limit
+    assert {name for name in TARGETS if seconds[name] > 5} == set(changed)
+    assert not changed or FUZZ_SECONDS - len(changed) < sum(seconds.values()) <= FUZZ_SECONDS
+
+
+@pytest.mark.slow
+def test_a_parser_consists_of_the_files_that_its_samples_run():
+    sources = {name: sources_of(name) for name in TARGETS}
+    assert all(sources.values())
+    assert "trioetcd/peer/framing.py" in sources["peer_frames"] - sources["wal"]
+
+
+def test_the_long_tests_draw_their_seeds_from_the_seed_of_the_release(monkeypatch):
+    assert routine_checks(7)["long-tests"].words == ("long-tests", "--seed", "7")
+    drawn = []
+    for seed in "778":
+        monkeypatch.setenv(SEED_VARIABLE, seed)
+        drawn.append(drawn_seeds())
+    assert drawn[0] == drawn[1] != drawn[2]
 
 
 def test_a_routine_check_is_either_the_full_one_or_declared_as_a_sample():
@@ -84,38 +120,60 @@ def test_a_routine_check_is_either_the_full_one_or_declared_as_a_sample():
     assert all(check.words != other_seed[name].words for name, check in ROUTINE.items() if check.sample)
 
 
-def test_a_changed_identity_rule_requires_the_whole_matrix(tmp_path):
+def test_the_full_checks_compare_the_starts_after_they_have_rewritten_the_table():
+    names = [name for name, check in FULL.items() if check.words[0] == "starts"]
+    assert names[: len(SUITES)] == [f"starts {name}" for name in SUITES]
+
+
+def test_a_routine_release_leaves_out_only_an_unchanged_image_and_what_ci_has_run():
+    assert ROUTINE.keys() - routine_checks(0, needs_kubelet=False).keys() == {"kubelet"}
+    assert ROUTINE.keys() - routine_checks(0, has_ci_passed=True).keys() == {"python 3.15"}
+
+
+@pytest.fixture
+def commit(tmp_path):
+    """Return a function that commits all files of a new repository in `tmp_path`, and returns the commit."""
+
     def git(*words):
-        subprocess.run([require("git"), *words], cwd=tmp_path, check=True, capture_output=True)
+        identity = ("-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false")
+        return subprocess.check_output([require("git"), *identity, *words], cwd=tmp_path, text=True).strip()
 
-    (folder := tmp_path / "trioetcd/node/identity").mkdir(parents=True)
-    for name in ("rules.py", "DESIGN.md"):
-        (folder / name).write_text("")
-    git("init")
-    git("add", ".")
-    tree = subprocess.check_output(["git", "write-tree"], cwd=tmp_path, text=True).strip()
-    (folder / "DESIGN.md").write_text("changed")
-    assert not have_identity_rules_changed(tmp_path, tree)
-    assert have_identity_rules_changed(tmp_path, "1" * 40)
-    (folder / "rules.py").write_text("changed")
-    assert have_identity_rules_changed(tmp_path, tree)
+    def commit():
+        git("add", ".")
+        git("commit", "--allow-empty", "--message=test")
+        return git("rev-parse", "HEAD")
 
-    starts = [
-        {name: check for name, check in checks.items() if check.words[0] == "starts"}
-        for checks in (routine_checks(0, needs_whole_matrix=True), FULL)
-    ]
-    assert [*starts[0].items()] == [*starts[1].items()], "the comparisons must follow the checks that rewrite the table"
-    assert starts[0].keys() >= {f"starts {name}" for name in SUITES}
+    git("init", "--quiet")
+    return commit
 
 
-def test_the_identity_rules_include_every_part_of_a_start_that_reads_an_identity():
-    watched = {path for pattern in IDENTITY_RULES for path in REPOSITORY.glob(pattern)}
-    modules = (REPOSITORY / "trioetcd/node/startup").glob("*.py")
-    readers = {path for path in modules if re.search(r"trioetcd\.(node\.identity|storage\.identity)", path.read_text())}
-    unwatched = {path.stem for path in readers - watched}
-    assert unwatched == {"inspection"}, "add it to IDENTITY_RULES, unless it too serves only offline commands"
-    exchange = ("start_checks.py", "peer/identity/meetings.py", "peer/identity/bootstrapping.py")
-    assert {REPOSITORY / "trioetcd" / name for name in exchange} <= watched
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ("echo 'image: trioetcd:1.10.0' > contrib/a; touch other", False),
+        ("echo 'image: other/trioetcd:1.10.0' > contrib/a", True),
+        ("chmod +x contrib/a", True),
+        ("rm contrib/a", True),
+        ("touch contrib/b", True),
+        ("touch contrib/b; git add .", True),
+    ],
+)
+def test_every_change_counts_except_the_tag_of_the_image(tmp_path, commit, change, expected):
+    (tmp_path / "contrib").mkdir()
+    (tmp_path / "contrib/a").write_text("image: trioetcd:1.9.0\n")
+    since = commit()
+    subprocess.run(["sh", "-ec", change], cwd=tmp_path, check=True)
+    assert has_changed(["contrib/*"], tmp_path, since) is expected
+    assert has_changed(["contrib/*"], tmp_path, "1" * 40)
+
+
+def test_a_result_of_ci_counts_only_for_an_unmodified_tree_of_the_same_commit(tmp_path, commit):
+    commit()
+    first = ci_record(tmp_path)
+    (tmp_path / "new").touch()
+    assert ci_record(tmp_path) is None
+    commit()
+    assert None is not first != ci_record(tmp_path) is not None
 
 
 def test_a_sample_depends_on_its_seed_and_stops_at_its_time(capsys):
