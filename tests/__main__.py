@@ -1,4 +1,4 @@
-"""Runs a long randomized test: `python -m tests NAME [OPTIONS]`. `python -m tests NAME --help` lists its options."""
+"""Runs a long check: `python -m tests NAME [OPTIONS]`. `python -m tests NAME --help` lists its options."""
 # ruff: noqa: T201
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ import sys
 
 RUNNERS = {
     "simulation": ("tests.simulation", "whole clusters under random faults, on virtual time"),
-    "coverage": ("tests.simulation.line_coverage", "the simulation, with a check of its line coverage"),
+    "coverage": ("tests.simulation.line_coverage", "the simulation and its line coverage; needs 100 seeds"),
     "mutants": ("tests.simulation.mutants", "planted bugs that the randomized tests must find"),
     "standby": ("tests.tools.standby.simulation", "failover and failback between two simulated clusters"),
     "backup": ("tests.tools.backup.simulation", "a simulated continuous backup and its restores"),
@@ -25,19 +25,20 @@ RUNNERS = {
     "python": ("tests.pythons", "`make test` on another version of Python"),
     "long-tests": ("tests.long_tests", "the slow tests that CI leaves out"),
     "raft": ("tests.raft.simulate", "the Raft core on its own"),
-    "engine": ("tests.storage.model", "the storage stack on real LevelDB"),
+    "engine": ("tests.storage.model", "the storage stack on real LevelDB; needs a C compiler"),
     "state": ("tests.storage.state_model", "the state machine and its sliced work"),
     "wal": ("tests.storage.wal.wal_model", "the WAL and the snapshot files"),
     "members": ("tests.node.reconfig.members_model", "membership changes"),
     "accounts": ("tests.node.auth.accounts_model", "users, roles and tokens"),
-    "faults": ("tests.process.fault_run", "real members under faults, checked for linearizability"),
-    "power-cuts": ("tests.process.power_cuts", "real members that lose power on ext4 and XFS"),
-    "soak": ("tests.process.soak", "real members under a long, varied load"),
-    "leases": ("tests.process.many_leases", "10,000 leases on distant real members"),
-    "memory": ("tests.memory", "real members whose data would exceed their memory limits"),
-    "kubelet": ("tests.kubelet", "the image and the manifests, under Podman and on a real kubelet"),
-    "fuzz": ("tests.fuzz", "one parser, with atheris"),
+    "faults": ("tests.process.fault_run", "20 minutes of faults on real members; needs user namespaces, Go and strace"),
+    "power-cuts": ("tests.process.power_cuts", "real members that lose power; needs root, e2fsprogs and xfsprogs"),
+    "soak": ("tests.process.soak", "real members under a varied load for 30 minutes"),
+    "leases": ("tests.process.many_leases", "10,000 leases on distant real members; needs two idle cores"),
+    "memory": ("tests.memory", "real members whose data would exceed their memory; needs a writable cgroup v1"),
+    "kubelet": ("tests.kubelet", "the image and the manifests; needs root, cgroup v1, debootstrap and micromamba"),
+    "fuzz": ("tests.fuzz", "one parser; needs atheris"),
     "release": ("tests.release", "all of the above, resumable, with one summary"),
+    "costs": ("tests.costs", "lists the tests that take the most time"),
 }
 
 

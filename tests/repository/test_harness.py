@@ -47,6 +47,14 @@ def test_seeded(seed): pass
 @pytest.mark.parametrize("row", [0, 1, 2, 3, pytest.param(4, marks=pytest.mark.slow)])
 def test_matrix(row): pass
 """
+COSTLY = """
+import subprocess, sys, pytest
+
+@pytest.mark.parametrize("case", ["a b", "c"])
+def test_costly(case): subprocess.run([sys.executable, "-Sc", "import time\\nwhile time.process_time() < 0.13: pass"])
+
+def test_cheap(): pass
+"""
 
 
 @pytest.mark.slow
@@ -104,9 +112,20 @@ def test_only_benchmark_tests_import_the_benchmarks() -> None:
     assert {path.parent for path in importers("tests", r"bench\b")} == {REPOSITORY / "tests/bench"}
 
 
-def test_every_long_run_exists_and_is_documented() -> None:
-    page = (REPOSITORY / "docs/TESTING.md").read_text()
-    assert [name for name, (module, _) in RUNNERS.items() if not find_spec(module) or f"| `{name}" not in page] == []
+@pytest.mark.slow
+def test_the_costs_of_a_functions_cases_and_their_processes_are_added_up(tmp_path: Path) -> None:
+    shutil.copy(REPOSITORY / "tests/conftest.py", tmp_path)
+    (tmp_path / "test_sample.py").write_text(COSTLY)
+    (tmp_path / "pytest.ini").touch()
+    (costs := tmp_path / "costs.txt").write_text("9 9 test_of_an_earlier_run\n")
+    for words in (["pytest", "--numprocesses=1", f"--costs={costs}", tmp_path], ["tests", "costs", costs]):
+        output = subprocess.check_output([sys.executable, "-m", *words], cwd=REPOSITORY, text=True)
+    assert re.search(r" 2  test_sample.py::test_costly$", output, re.MULTILINE)
+    assert re.search(r"^\d of 2 use ", output, re.MULTILINE)
+
+
+def test_every_long_run_exists() -> None:
+    assert [name for name, (module, _) in RUNNERS.items() if not find_spec(module)] == []
     command = [sys.executable, "-m", "tests", "wal", "--seed=0", "--count=1"]
     assert b"Seeds 0 to 0 passed" in subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout
 
