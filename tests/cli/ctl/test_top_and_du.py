@@ -24,6 +24,7 @@ from trioetcd import __version__
 from trioetcd.api.errors import Code
 from trioetcd.cli import main
 from trioetcd.client import Client, Unavailable
+from trioetcd.node.compaction.reach import HistoryReach
 from trioetcd.node.space.memory_quota import MemoryQuota
 from trioetcd.testing.server import MemoryServer
 
@@ -105,6 +106,15 @@ def test_top_shows_the_fuller_of_the_two_quotas(monkeypatch: pytest.MonkeyPatch)
         line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "--once"]
         head, row = CliRunner().invoke(main, line).stdout.splitlines()
     assert (head.split()[-2], row.split()[-2]) == ("FULL", "99%")
+
+
+@pytest.mark.parametrize(("seconds", "shown"), [(7.9, "7 s"), (119, "119 s"), (7199, "119 min"), (86_400, "24 h")])
+def test_top_shows_how_far_back_the_history_reaches(monkeypatch: pytest.MonkeyPatch, seconds, shown) -> None:
+    monkeypatch.setattr(HistoryReach, "seconds", lambda _: seconds)
+    with MemoryServer() as server:
+        line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "--once"]
+        head, row = CliRunner().invoke(main, line).stdout.splitlines()
+    assert row[: head.index("HISTORY") + len("HISTORY")].endswith(f" {shown}")
 
 
 def test_top_shows_no_fsync_latency_for_a_member_that_has_synced_nothing() -> None:

@@ -48,6 +48,15 @@ async def test_the_page_of_a_frozen_member_looks_old(server: Server, tmp_path) -
         assert await page.value("getComputedStyle(document.querySelector('main')).opacity") == "1"
 
 
+async def test_a_card_shows_how_far_back_the_history_reaches(server: Server, tmp_path) -> None:
+    seconds = "Number(document.querySelector('.member dl').innerText.match(/History reaches back\\s+(\\d+) s/)?.[1])"
+    async with dashboard(server, tmp_path, "cluster") as page:
+        await page.wait(f"{seconds} >= 5")
+        put(server, "key", "first")
+        call(server, "/v3/kv/compaction", {"revision": 2})
+        await page.wait(f"{seconds} < 5")
+
+
 async def test_a_silent_save_times_out_and_a_silent_watch_is_replaced(server: Server, tmp_path) -> None:
     put(server, "key", "first")
     async with dashboard(server, tmp_path, "keys", {"kv/txn": "mute"}) as page:

@@ -1,0 +1,30 @@
+"""Generates the monitoring component's PrometheusRules from alerts.yaml. Run `python -m scripts.prometheus_rule`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import yaml
+
+_CONTRIB = Path(__file__).parents[1] / "contrib"
+ALERTS = _CONTRIB / "prometheus" / "alerts.yaml"
+RULES = _CONTRIB / "kubernetes" / "components" / "monitoring" / "rules.yaml"
+
+
+def current_rules() -> str:
+    """Each group is an object of its own, so that a patch can delete it by name."""
+    objects = [
+        {
+            "apiVersion": "monitoring.coreos.com/v1",
+            "kind": "PrometheusRule",
+            "metadata": {"name": group["name"], "labels": {"app": "trioetcd"}},
+            "spec": {"groups": [group]},
+        }
+        for group in yaml.safe_load(ALERTS.read_text())["groups"]
+    ]
+    heading = "# Generated from contrib/prometheus/alerts.yaml by `make generate`.\n"
+    return heading + yaml.safe_dump_all(objects, sort_keys=False, width=110)
+
+
+if __name__ == "__main__":
+    RULES.write_text(current_rules())
