@@ -55,3 +55,11 @@ def test_free_lists_are_cleared_once_after_a_large_heap_has_become_small(monkeyp
         monkeypatch.setattr(gc_tuning.sys, "getallocatedblocks", lambda blocks=blocks: blocks)
         free_lists.clear_if_due()
     assert collected == [200_000]
+
+
+@pytest.mark.parametrize(("version", "count"), [((3, 14, 0), 1), ((3, 14, 4), 1), ((3, 14, 5), 0), ((3, 15, 0), 0)])
+def test_only_the_incremental_collector_is_reported(monkeypatch, version, count):
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "version_info", version)
+        warnings = gc_tuning.collector_warnings()
+    assert ["upgrade Python to 3.14.5" in one for one in warnings] == [True] * count

@@ -26,6 +26,15 @@ _DEFERRED_MAX: Final = 100 * THRESHOLDS[2]
 """A few cycles can hold large buffers without a visible rise in the block count, so deferral is not unlimited."""
 
 
+def collector_warnings() -> list[str]:
+    """Report an interpreter whose incremental collector ignores these settings. Distributions still ship them."""
+    warning = (
+        "the garbage collector of Python 3.14.0 to 3.14.4 can pause a member with many connections or watches for "
+        "hundreds of milliseconds: upgrade Python to 3.14.5 or later"
+    )
+    return [warning] if sys.version_info[:3] < (3, 14, 5) else []
+
+
 class FullCollections:
     """A `gc.callbacks` entry that defers a due full collection of a large heap until the heap has grown by half."""
 
