@@ -87,7 +87,7 @@ class Limit:
 
 @dataclass
 class Either:
-    """msgspec can write this union, but not read it."""
+    """msgspec can write this union, but not read it as a whole."""
 
     one: Job | Limit
     more: tuple[int, ...] = (1,)
@@ -284,9 +284,11 @@ def test_a_field_that_loses_nothing_is_stored_although_it_does_not_compare_equal
 
 
 @pytest.mark.parametrize("annotation", ["__import__('sys').missing", "the size in bytes"])
-def test_a_record_whose_annotation_cannot_be_evaluated_is_still_written(annotation):
+def test_a_record_whose_annotation_cannot_be_evaluated_is_refused(annotation):
     kind = make_dataclass("Size", [("size", annotation)])
-    assert put_op("k", kind(3)).request_put.value == b'{"size":3}'
+    with pytest.raises(ValueError, match=r"no Size can be read back: .* store it as a dictionary"):
+        put_op("k", kind(3))
+    assert put_op("k", vars(kind(3))).request_put.value == b'{"size":3}'
     with pytest.raises(TypeError, match="Size cannot be a value_type"):
         decode_value(m.KeyValue(value=b'{"size":3}'), kind)
 

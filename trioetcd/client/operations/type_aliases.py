@@ -10,7 +10,11 @@ def target_of(kind: Any) -> Any:
     alias = get_origin(kind) or kind
     if type(alias).__name__ != "TypeAliasType":  # `typing_extensions` has a class of its own
         return getattr(kind, "__supertype__", None)
-    target, given = alias.__value__, dict(zip(alias.__type_params__, get_args(kind), strict=False))
+    return substitute(alias.__value__, dict(zip(alias.__type_params__, get_args(kind), strict=False)))
+
+
+def substitute(target: Any, given: dict[Any, Any]) -> Any:
+    """Replace the type variables in a type."""
     if given and (parameters := getattr(target, "__parameters__", ())):
         return target[tuple(given.get(one, one) for one in parameters)]
     return next((argument for parameter, argument in given.items() if parameter is target), target)
