@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from random import Random
 
+from trioetcd.client import version_of
 from trioetcd.client.blocking import connect
 
 PATIENCE_SECONDS = 30
@@ -33,18 +34,29 @@ class Storm:
         self.seconds = 0.005  # follows the duration of a block, so that signals reach every stage on any machine
         self._client = client
         self._lock = client.lock("storm/shared", ttl=3600)
+        self._semaphore = client.semaphore("storm/slots", 2, ttl=3600)
+        self._queue = client.queue("jobs")
 
     def handle(self, *_):
+        self._queue.shutdown()
         if (stage := self.stage) is not None:
             self.stage = None
             self.hits[stage] += 1
             raise self.random.choice([KeyboardInterrupt, SoftTimeLimit])
+
+    def _claim(self):
+        """The previous signal has shut down the previous object."""
+        self._queue = self._client.queue("storm/jobs")
+        self._queue.put("job", compare=[version_of("storm/jobs/", prefix=True) == 0])
+        return self._queue.claim(ttl=3600)
 
     def run_block(self):
         client, random = self._client, self.random
         block = random.choice(
             [
                 lambda: self._lock,
+                lambda: self._semaphore,
+                self._claim,
                 lambda: client.write_lock("storm/rw", ttl=3600),
                 lambda: client.election("storm/election").campaign(ttl=3600),
                 lambda: client.register("storm/service", ttl=3600),
@@ -69,9 +81,14 @@ class Storm:
 
     def leftovers(self):
         deadline = time.monotonic() + PATIENCE_SECONDS
-        while (pairs := self._client.get("storm/", prefix=True).kvs) and time.monotonic() < deadline:
+        while (keys := self._held_keys()) and time.monotonic() < deadline:
             time.sleep(0.001)
-        return [pair.key.decode() for pair in pairs] + ([] if self._lock.state == "free" else [repr(self._lock)])
+        return keys + [repr(one) for one in (self._lock, self._semaphore) if one.state != "free"]
+
+    def _held_keys(self):
+        """An interrupted job stays in its queue, with its counter."""
+        keys = [pair.key.decode() for pair in self._client.get("storm/", prefix=True).kvs]
+        return [key for key in keys if not key.startswith(("storm/jobs/", "storm/__jobs/~"))]
 
 
 LONG = [0] * 50_000

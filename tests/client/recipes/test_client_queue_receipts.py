@@ -2,57 +2,18 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from queue import Empty
-from random import Random
 
 import pytest
 import trio
 
-from tests.client.answers import MEMBER
 from tests.client.flavors import for_each_client
+from tests.client.recipes.lossy_queues import lost, queues
 from trioetcd.api import messages as m
-from trioetcd.api.errors import Code, ErrorKind
-from trioetcd.client import Client, NoSpace, Unavailable
-from trioetcd.client.operations.namespace import Namespace
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client import NoSpace, Unavailable
 from trioetcd.testing.server import MemoryServer
-from trioetcd.testing.virtual import VirtualEtcd
-
-
-class Faulty(Namespace):
-    """Passes the first transaction to `fault`, as a function that sends it."""
-
-    fault = None
-
-    async def call(self, request, *args, **options):
-        async def send():
-            return await Namespace.call(self, request, *args, **options)
-
-        if isinstance(request, m.TxnRequest) and self.fault is not None:
-            fault, self.fault = self.fault, None
-            return await fault(send)
-        return await send()
-
-
-def lost():
-    return Unavailable(Code.UNAVAILABLE, "the connection broke")
-
-
-@asynccontextmanager
-async def queues(*items):
-    """Yield a cluster, a plain client, and a function that returns the queue of a client with a fault."""
-
-    def faulty(fault):
-        channel = Faulty(client._channel, b"")
-        channel.fault = fault
-        return Client(channel=channel, random=Random(7)).queue("q")
-
-    async with VirtualEtcd(**MEMBER).running() as etcd, etcd.connect() as client:
-        for item in items:
-            await client.queue("q").put(item)
-        yield etcd, client, faulty
-        await trio.sleep(1)
-        assert not await client.get("__q/", prefix=True)
 
 
 @pytest.mark.slow(quick_cases=1)
