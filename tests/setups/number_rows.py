@@ -96,7 +96,11 @@ COMMANDS = {
     "lease revoke": Command("lease revoke --", "", {"TEXT=HEX": (_NO_LEASE, _NO_LEASE, _NO_LEASE, NO)}),
     "lease keep-alive": Command("lease keep-alive --once --", "", {"TEXT=HEX": (_NO_LEASE, _NO_LEASE, _NO_LEASE, NO)}),
     "lease timetolive": Command("lease timetolive --", "already expired", {"TEXT=HEX": (OK, OK, OK, NO)}),
-    "lock": Command("lock {new}", r"new-\d+/", {"--ttl": (OK, OK, Refused("too large lease TTL"), NO), "--wait": _ANY}),
+    "lock": Command(
+        "lock {new}",
+        r"new-\d+/",
+        {"--ttl": (OK, OK, Refused("too large lease TTL"), NO), "--wait": _ANY, "--limit": (NO, NO, OK, OK)},
+    ),
     "make-mirror": Command(
         "make-mirror {endpoint} --prefix=k --dest-prefix={new}/",
         "",

@@ -6,6 +6,8 @@ import json
 import os
 import re
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -129,3 +131,42 @@ async def test_the_lock_command_stores_its_owner_and_prints_what_etcdctl_prints(
             f"{pair.key.decode()}\n\n",
             f"{socket.gethostname()} pid {os.getpid()}",
         )
+
+
+def test_every_holder_of_a_semaphore_is_shown(client: blocking.Client) -> None:
+    semaphore = client.semaphore("s", 2, owner="web")
+    with semaphore, semaphore:
+        join(client, b"s", 1, b"old")
+        join(client, b"s", 2, b"new (limit 4)")
+        join(client, b"s", 3, b"new (limit 4)")
+        assert listed() == [
+            *["s holds web (limit 2)"] * 2,
+            "s waits old",
+            "s holds new (limit 4)",
+            "s waits new (limit 4)",
+        ]
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.skipif(os.name != "posix", reason="it runs sh")
+def test_a_command_takes_a_free_slot_and_gets_no_fencing_token(etcd):
+    def lock(limit):
+        words = [
+            "lock",
+            "--wait=0",
+            f"--limit={limit}",
+            "s",
+            "--",
+            "sh",
+            "-c",
+            "echo $ETCD_LOCK_KEY ${ETCD_LOCK_REV-none}",
+        ]
+        environment = os.environ | {"ETCDCTL_ENDPOINTS": etcd.endpoints[0], "ETCD_LOCK_REV": "7"}
+        command = [sys.executable, "-m", "trioetcd", *words]
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    with etcd.connect() as client, client.lock("s", ttl=600), client.semaphore("s", 2, ttl=600):
+        full, free = lock(2), lock(3)
+    assert (full.returncode, full.stdout, "the semaphore s is full" in full.stderr) == (75, "", True)
+    assert (free.returncode, free.stdout[:2], free.stdout.split()[1]) == (0, "s/", "none")

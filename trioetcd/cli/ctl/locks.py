@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import click
 import trio
@@ -47,10 +48,15 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 @click.option(
     "--wait", type=Seconds(), help="Give up after this time, such as 30s, or 0 not to wait. The default is no limit."
 )
+@click.option(
+    "--limit", type=click.IntRange(min=1), metavar="N", help="Take one of N slots of a semaphore, instead of the lock."
+)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @printing
-async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, wait: float | None) -> None:
+async def lock(
+    call: Invocation, name: str, command: tuple[str, ...], ttl: int, wait: float | None, limit: int | None
+) -> None:
     """Hold the lock NAME until interrupted, or while COMMAND runs.
 
     COMMAND runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and its exit code is passed through. A signal
@@ -65,6 +71,8 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
 
     If the lock is still held after --wait, COMMAND does not run, and the exit code is 75.
 
+    With --limit, up to N commands run at a time. They overlap, so there is no ETCD_LOCK_REV to fence their writes.
+
     --wait does not limit how long COMMAND runs. If the cluster does not respond, the exit code is 1, up to about seven
     seconds after that limit.
 
@@ -76,7 +84,8 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
     the group, as `timeout` does, still gives 5.
     """
     call.lift_timeout()
-    named = call.client.lock(os.fsencode(name), ttl=ttl if ttl > 0 else _SESSION_TTL_SECONDS, timeout=wait)
+    make = call.client.lock if limit is None else partial(call.client.semaphore, limit=limit)
+    named = make(os.fsencode(name), ttl=ttl if ttl > 0 else _SESSION_TTL_SECONDS, timeout=wait)
     exit_code: int | None = None
 
     async def hold() -> None:
@@ -97,7 +106,8 @@ async def lock(call: Invocation, name: str, command: tuple[str, ...], ttl: int, 
     except LeaseLost:
         raise Refusal("session expired") from None
     except LockTimeout:
-        raise Refusal(f"the lock {name} is held by another client (--wait {wait:g}s)", Exit.LOCK_HELD) from None
+        held = f"the lock {name} is held by another client" if limit is None else f"the semaphore {name} is full"
+        raise Refusal(f"{held} (--wait {wait:g}s)", Exit.LOCK_HELD) from None
     if exit_code is None:
         raise Refusal("interrupted", Exit.INTERRUPTED)
     sys.exit(exit_code)
