@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import signal
 import subprocess
 import sys
 import threading
 import time
 from contextlib import nullcontext, suppress
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -24,7 +26,7 @@ pytestmark = pytest.mark.slow
 SECONDS_MAX = 60
 REGISTER = program_under("Register and discover services")
 QUEUE = program_under("Distribute work with a queue")
-SET_ASIDE = program_under("Set aside an item that always fails")
+RETRY = program_under("Retry later, and stop cleanly")
 PAYMENT = program_under("Update several keys atomically")
 JOB = program_under("Run a job on one host at a time")
 ELECTION = program_under("Elect a leader with a standby")
@@ -95,7 +97,8 @@ def skip_seconds(monkeypatch):
 
 
 @pytest.mark.parametrize("program", FENCED.findall((REPOSITORY / "docs/RECIPES.md").read_text()), ids=lambda _: "")
-def test_two_copies_of_a_recipe_finish(etcd, program):
+def test_two_copies_of_a_recipe_finish(etcd, program, monkeypatch):
+    monkeypatch.setattr(asyncio.SelectorEventLoop, "add_signal_handler", lambda *_: None)  # it needs the main thread
     copies = [Running(program, etcd) for _ in range(2)]
     assert [line for copy in copies for line in copy.finish()]
 
@@ -130,12 +133,43 @@ def test_the_next_workers_finish_the_items_of_killed_ones(etcd, client):
     assert keys(client, "app/mails/") == []
 
 
-def test_an_item_is_set_aside_in_queues_that_have_other_items(etcd, client):
-    client.queue("app/sums").put("7")
-    failed = client.queue("app/failed-sums")
-    failed.put("an earlier failure")
-    assert "7" in Running(SET_ASIDE, etcd).finish()
-    assert [failed.get_nowait() for _ in range(failed.qsize())] == [b"an earlier failure", b"not a number"]
+@pytest.mark.etcd(size=1)
+async def test_a_failing_order_is_retried_ever_later_and_then_set_aside(virtual_etcd_aio):
+    async def fail():
+        raise ConnectionError
+
+    async def send(_):
+        times.append(time.time())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(fail())
+
+    times = []
+    worker = virtual_etcd_aio.spawn(as_service(send), "worker")
+    await virtual_etcd_aio.advance(600)
+    worker.terminate()
+    await worker.wait()
+    assert [int(math.log2(later - earlier)) for earlier, later in pairwise(times)] == [*range(1, 8)]
+    async with virtual_etcd_aio.connect() as client:
+        assert [(pair.key[:18], pair.value) async for pair in client.scan("", prefix=True)] == [
+            (b"app/failed-orders/", b"7")
+        ]
+
+
+@pytest.mark.etcd(size=1)
+async def test_a_worker_finishes_its_order_after_sigterm(virtual_etcd_aio):
+    worker = virtual_etcd_aio.spawn(as_service(lambda _: asyncio.sleep(5)), "worker")
+    await asyncio.sleep(2)
+    worker.terminate()
+    await worker.wait()
+    async with virtual_etcd_aio.connect() as client:
+        assert [pair.key async for pair in client.scan("", prefix=True)] == [b"app/sent/7"]
+
+
+def as_service(send):
+    names = {"__name__": __name__}
+    exec(RETRY.removesuffix("asyncio.run(main())\n").replace("timeout=0", ""), names)
+    names["send"] = send
+    return names["main"]
 
 
 def test_a_payment_that_is_repeated_after_a_lost_response_is_made_once(etcd, client):
