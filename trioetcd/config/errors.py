@@ -36,7 +36,10 @@ def unreadable(origin: object, path: Path, error: OSError) -> str:
         return f"{cause}; correct the path{relative}"
     if error.errno == errno.EACCES and sys.platform != "win32":
         command = shlex.join(["chown", str(os.geteuid()), str(path.absolute())])
-        return f"{cause}; let this process's user read the file and enter its directories, as with `{command}`"
+        return (
+            f"{cause}; run as a user who may read the file and enter its directories, or, if its owner does not need "
+            f"it, run `{command}` as root"
+        )
     return cause
 
 
