@@ -3,38 +3,4 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../kubernetes]
-patches:
-  - patch: |-
-      apiVersion: apps/v1
-      kind: StatefulSet
-      metadata: {name: trioetcd}
-      spec:
-        template:
-          spec:
-            containers:
-              - name: trioetcd
-                env:
-                  - {name: SCHEME, value: https}
-                  # Delete the next line once member.pem also names each POD.trioetcd-members.NAMESPACE.svc.
-                  - {name: CLIENT_DOMAIN, value: trioetcd-members}
-                  - {name: ETCD_CERT_FILE, value: /etc/trioetcd/member.pem}
-                  - {name: ETCD_KEY_FILE, value: /etc/trioetcd/member.key}
-                  - {name: ETCD_TRUSTED_CA_FILE, value: /etc/trioetcd/ca.pem}
-                  - {name: ETCD_CLIENT_CERT_AUTH, value: "true"}
-                  - {name: ETCD_PEER_CERT_FILE, value: /etc/trioetcd/member.pem}
-                  - {name: ETCD_PEER_KEY_FILE, value: /etc/trioetcd/member.key}
-                  - {name: ETCD_PEER_TRUSTED_CA_FILE, value: /etc/trioetcd/ca.pem}
-                  # One CA signs members and clients, so only this keeps clients off the peer port.
-                  - {name: ETCD_PEER_CERT_ALLOWED_CN, value: trioetcd-member}
-                  # A recreated Pod has a new address, and would be refused until the DNS caches expire.
-                  - {name: ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
-                  # For `kubectl exec` and members.sh.
-                  - {name: ETCDCTL_ENDPOINTS, value: "https://localhost:2379"}
-                  - {name: ETCDCTL_CACERT, value: /etc/trioetcd/ca.pem}
-                  - {name: ETCDCTL_CERT, value: /etc/trioetcd/member.pem}
-                  - {name: ETCDCTL_KEY, value: /etc/trioetcd/member.key}
-                volumeMounts:
-                  - {name: tls, mountPath: /etc/trioetcd, readOnly: true}
-            volumes:
-              - name: tls
-                secret: {secretName: trioetcd-tls, defaultMode: 288}  # 0440
+components: [../kubernetes/components/tls]

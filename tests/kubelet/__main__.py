@@ -1,8 +1,8 @@
 """Builds the image, and runs the manual's commands under Podman and on a real kubelet, while a client keeps writing.
 
-It needs root, cgroup v1, debootstrap and micromamba, and is skipped without them. The first run downloads about 1 GB
-into the tests' cache. It pulls no image, and changes nothing outside its own namespaces, cgroups and folder. If a check
-fails, that folder is kept, with the logs.
+It needs root, cgroup v1, debootstrap, micromamba and Go, and is skipped without them. The first run downloads about
+1 GB into the tests' cache. It pulls no image, and changes nothing outside its own namespaces, cgroups and folder. If a
+check fails, that folder is kept, with the logs.
 """
 # ruff: noqa: T201
 
@@ -20,6 +20,7 @@ from tests.harness.tiers import SKIPPED_EXIT_CODE, Unavailable
 from tests.kubelet.cluster import Cluster
 from tests.kubelet.containers import build_images, check_compose, check_image
 from tests.kubelet.downloads import download
+from tests.kubelet.example import Example, example
 from tests.kubelet.node import Node, require_kernel, running_node
 from tests.kubelet.stateful_set import StatefulSet, earlier, plain, secure
 from trioetcd.cli.process.cleanup import exit_on_signals
@@ -37,6 +38,12 @@ ON_KUBERNETES = {
         "tls": StatefulSet.secure_ports,
         "tls-lost-quorum": StatefulSet.lost_quorum,
         "tls-restore": StatefulSet.restore,
+    },
+    example: {
+        "login": Example.login,
+        "monitors": Example.monitors,
+        "update": Example.update,
+        "backup": Example.backup,
     },
     earlier: {"upgrade": StatefulSet.upgrade},
 }

@@ -20,10 +20,11 @@ from trioetcd.client import Tls
 
 _KUBECONFIG = "/etc/kubernetes/super-admin.conf"
 _MANIFESTS = "/etc/kubernetes/manifests"
-_VOLUMES = 24
+_VOLUMES = 36
 _CONTROLLERS = (
     *("statefulset", "disruption", "garbagecollector", "nodelifecycle", "endpoint", "endpointslice"),
     *("serviceaccount", "root-ca-cert-publisher", "persistentvolume-binder", "pvc-protection"),
+    *("deployment", "replicaset"),
 )
 _CONTAINERD = f"""
 version = 2
@@ -159,7 +160,7 @@ class Cluster:
             spec = {
                 "storageClassName": "local",
                 "accessModes": ["ReadWriteOnce"],
-                "capacity": {"storage": "8Gi"},
+                "capacity": {"storage": "32Gi"},
                 "local": {"path": f"/var/lib/volumes/{number}"},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}},
             }

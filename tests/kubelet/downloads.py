@@ -22,6 +22,7 @@ NODE_PACKAGES = (
     *("podman", "netavark", "aardvark-dns", "docker-compose"),
 )
 KUBERNETES_VERSION = CONDA_PACKAGES["kubeadm"].partition("=")[2]
+OPERATOR_MODULE = "github.com/prometheus-operator/prometheus-operator@v0.96.0"
 SECONDS_MAX = 3600
 
 # Runs a command in ./root with this machine's name servers. The mount ends with the command.
@@ -64,6 +65,12 @@ in_root /usr/local/bin/python3 -m pip download --cert /etc/ssl/certs/ca-certific
 mv root/wheels .
 rm -rf --one-file-system root
 """
+_SCHEMAS = """
+"$1" mod download "$2"
+for kind in servicemonitors prometheusrules; do
+  install -m 644 "$("$1" env GOMODCACHE)/$2/example/prometheus-operator-crd/monitoring.coreos.com_$kind.yaml" .
+done
+"""
 
 
 class Downloads(NamedTuple):
@@ -77,8 +84,9 @@ class Downloads(NamedTuple):
 
 
 def download() -> Downloads:
-    """Raises `Unavailable` without debootstrap or micromamba."""
+    """Raises `Unavailable` without debootstrap, micromamba or Go."""
     require("debootstrap")
+    operator_schemas()  # the node has no network
     packages = [f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ("server", "node", "client")] + ["coredns=1.8.4"]
     create = f'{require("micromamba")} create --quiet --yes --prefix=./env -c conda-forge "$@"'
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
@@ -94,6 +102,11 @@ def download() -> Downloads:
         wheels = pool.submit(_cached, "wheels", _WHEELS, base, constraints, *requirements)
         node = _cached("node", _NODE, base, *NODE_PACKAGES) / "root"
         return Downloads(base, node, wheels.result() / "wheels", programs.result() / "env/bin")
+
+
+def operator_schemas() -> list[Path]:
+    """Return the Prometheus operator's definitions of the resources that contrib uses. Needs Go."""
+    return sorted(_cached("schemas", _SCHEMAS, require("go"), OPERATOR_MODULE).glob("*.yaml"))
 
 
 def _cached(name: str, script: str, *arguments: str | Path) -> Path:

@@ -61,6 +61,8 @@ class Node:
         self.path("/source").mkdir()
         self._enter = [*joining, "nsenter", f"--target={pid}", *_NAMESPACES, "env", "-i", "-C/source", *_ENVIRONMENT]
         self._stack = stack
+        self.exported: dict[str, str] = {}
+        """Further variables for commands."""
 
     def path(self, name: str) -> Path:
         return self.root / name.lstrip("/")
@@ -71,7 +73,7 @@ class Node:
 
     def attempt(self, script: str, *, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run shell commands until one fails."""
-        command = [*self._enter, "sh", "-ec", script]
+        command = [*self._enter, *map("=".join, self.exported.items()), "sh", "-ec", script]
         done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=SECONDS_MAX, check=False)
         with (self.logs / "commands.log").open("a") as log:
             log.write(f"$ {script.strip()}\n{done.stdout[:2000]}{done.stderr}[{done.returncode}]\n")

@@ -25,11 +25,11 @@ _LOSE_VOLUME = "kubectl delete pvc data-{0} --wait=false; kubectl delete pod {0}
 class StatefulSet:
     """The StatefulSet in the current namespace. Each check starts and ends with three healthy members."""
 
-    def __init__(self, node: Node, tls: Tls | None) -> None:
+    def __init__(self, node: Node, tls: Tls | None, credentials: tuple[str, str] | None = None) -> None:
         self._node = node
         self._scheme = "https" if tls else "http"
         service = node.run("kubectl get service trioetcd --output 'jsonpath={.spec.clusterIP}'")
-        self.writer = Writer([f"{self._scheme}://{service}:2379"], tls)
+        self.writer = Writer([f"{self._scheme}://{service}:2379"], tls, credentials)
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
@@ -179,22 +179,26 @@ class StatefulSet:
 
 
 def plain(node: Node) -> StatefulSet:
-    _enter_namespace(node, "plain", level="restricted")
+    enter_namespace(node, "plain", level="restricted")
     node.run(*blocks("On Kubernetes"))
     assert "overrides" not in node.wait("kubectl logs trioetcd-0 | grep -B 100 'starting an etcd-compatible member'")
     return StatefulSet(node, None)
 
 
 def secure(node: Node) -> StatefulSet:
-    _enter_namespace(node, "secure", level="restricted")
-    node.run(*blocks("With TLS"))
+    enter_namespace(node, "secure", level="restricted")
+    node.run("".join(blocks("With TLS")))
+    return StatefulSet(node, client_tls(node))
+
+
+def client_tls(node: Node) -> Tls:
     ca, cert, key = (node.path(f"/source/certs/{name}") for name in ("ca.pem", "app.pem", "app.key"))
-    return StatefulSet(node, Tls(ca=ca, cert=cert, key=key, server_name="trioetcd"))
+    return Tls(ca=ca, cert=cert, key=key, server_name="trioetcd")
 
 
 def earlier(node: Node) -> StatefulSet:
     """Build the previous release's image, with today's base and wheels, and apply that release's manifest."""
-    _enter_namespace(node, "earlier", level="baseline")
+    enter_namespace(node, "earlier", level="baseline")
     version, commit = PREVIOUS, RELEASES[PREVIOUS]
     with node.path("/var/lib/earlier.tar").open("wb") as archive:
         subprocess.run(["git", "archive", commit], cwd=REPOSITORY, stdout=archive, check=True)
@@ -208,7 +212,7 @@ def earlier(node: Node) -> StatefulSet:
     return StatefulSet(node, None)
 
 
-def _enter_namespace(node: Node, name: str, *, level: str) -> None:
+def enter_namespace(node: Node, name: str, *, level: str) -> None:
     node.run(f"""
         kubectl create namespace {name}
         kubectl label namespace {name} pod-security.kubernetes.io/enforce={level}

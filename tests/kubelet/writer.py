@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 
 from tests.harness.calls import wait_for
 from tests.kubelet.node import SECONDS_MAX
@@ -17,12 +18,12 @@ PREFIX = "written/"
 
 
 class Writer:
-    def __init__(self, endpoints: Sequence[str], tls: Tls | None) -> None:
+    def __init__(self, endpoints: Sequence[str], tls: Tls | None, credentials: tuple[str, str] | None = None) -> None:
         self.acknowledged: list[tuple[str, int]] = []
         """Each key, which is also its value, with the revision of its write."""
         self.failures = 0
         self._endpoints = endpoints
-        self._tls = tls
+        self._connect = partial(connect, tls=tls, credentials=credentials)
         self._numbers = itertools.count()
 
     @contextmanager
@@ -38,7 +39,7 @@ class Writer:
             self._task.result()
 
     def _write(self, stop: threading.Event) -> None:
-        with connect(self._endpoints, tls=self._tls, timeout=10) as client:
+        with self._connect(self._endpoints, timeout=10) as client:
             while not stop.wait(0.2):
                 key = f"{PREFIX}{next(self._numbers)}"
                 try:
@@ -62,7 +63,7 @@ class Writer:
         revisions = [revision for _, revision in expected]
         assert revisions == sorted(set(revisions)), "a revision was used twice, or went backward"
         for member in members:
-            with connect([member], tls=self._tls, timeout=120) as client:
+            with self._connect([member], timeout=120) as client:
                 pairs = client.scan(PREFIX, prefix=True)
                 stored = {(one.key.decode(), one.mod_revision) for one in pairs if one.key == one.value}
             lost = [one for one in expected if one not in stored]

@@ -114,7 +114,7 @@ def test_an_update_never_stops_a_pod_while_another_is_unready(plane: ControlPlan
 
     (script,) = blocks("Updating")
     log = tmp_path / "update.log"
-    with process(["sh", "-c", script], log, plane.environment) as update:
+    with process(["sh", "-c", script.replace("contrib/", f"{REPOSITORY}/contrib/")], log, plane.environment) as update:
         wait_for(lambda: "disruption budget" in log.read_text() or None, "a refusal", seconds_max=SECONDS_MAX)
         assert plane.images() == dict.fromkeys(NAMES, old)
         plane.report("trioetcd-0", image=old, is_ready=True)
