@@ -2,7 +2,7 @@
 
 Encoders are generated for each message class (`encoder.py`). `decoder.py` first tries a generated decoder, which
 handles ordinary requests quickly. Unusual or invalid input goes to `general.py`, which accepts all that etcd accepts,
-works in slices, and explains each error. `misleading.py` lists the three mistakes that etcd accepts
+works in slices, and explains each error. `misleading.py` lists the few mistakes that etcd accepts
 and this codec refuses.
 """
 
