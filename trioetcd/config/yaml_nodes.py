@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import count
+from itertools import chain, count
 from typing import Final
 
 import yaml
@@ -29,7 +29,28 @@ _FLOAT: Final = re.compile(r"[+-]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][+-]?[0-9]+)?
 def compose(content: bytes, origin: str) -> yaml.Node | None:
     """Return the root of a document, or None if it is empty. Raises `ConfigError`, which starts with `origin`."""
     document = compose_text(_decoded(content, origin), origin)
-    return None if document is None or document.tag == NULL or document.value == [] else document
+    if document is None or document.tag == NULL or document.value == []:
+        return None
+    unseen, seen = [document], set[yaml.Node]()
+    while unseen:  # an alias can lead to a node again, or into a cycle
+        if (node := unseen.pop()) in seen:
+            continue
+        seen.add(node)
+        if isinstance(node, yaml.ScalarNode):
+            node.value = _with_joined_surrogates(node.value, origin, node.start_mark.line)
+        else:
+            unseen += chain.from_iterable(node.value) if isinstance(node, yaml.MappingNode) else node.value
+    return document
+
+
+def _with_joined_surrogates(text: str, origin: str, line_index: int) -> str:
+    """JSON escapes an emoji as two surrogates, which PyYAML leaves apart, and which UTF-8 cannot encode."""
+    try:
+        return text.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
+    except UnicodeDecodeError:
+        raise ConfigError(
+            f"{origin} cannot be read as YAML: a \\u escape in line {line_index + 1} is only half of a surrogate pair"
+        ) from None
 
 
 def compose_text(text: str, origin: str, *, skips_empty_documents: bool = False) -> yaml.Node | None:
@@ -52,8 +73,10 @@ def replace_scalars(content: bytes, origin: str, replace: Callable[[str], str | 
     except yaml.scanner.ScannerError:
         tokens = [*yaml.scan(_with_spaces_as_separators(text), yaml.SafeLoader)]
     for token in reversed(tokens):
-        if isinstance(token, yaml.ScalarToken) and (new := replace(token.value)) is not None:
-            assert token.start_mark and token.end_mark  # noqa: PT018 # the scanner sets both
+        if not isinstance(token, yaml.ScalarToken):
+            continue
+        assert token.start_mark and token.end_mark  # noqa: PT018 # the scanner sets both
+        if (new := replace(_with_joined_surrogates(token.value, origin, token.start_mark.line))) is not None:
             start = token.start_mark.index
             end = start + len(text[start : token.end_mark.index].rstrip())  # a block scalar includes its line break
             text = text[:start] + new + text[end:]

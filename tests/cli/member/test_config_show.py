@@ -65,3 +65,13 @@ def test_a_value_that_yaml_would_misread_is_quoted(tmp_path: Path, text: str) ->
     file = tmp_path / "shown.yaml"
     file.write_text(CliRunner().invoke(main, ["config", "show", f"--initial-cluster-token={text}"]).stdout, "utf-8")
     assert gather({"config-file": str(file)}, {}).text("initial-cluster-token") == text
+
+
+@pytest.mark.parametrize(
+    ("escaped", "exit_code", "shown"),
+    [(r"\ud83d\ude00", 0, 'name: "a\N{GRINNING FACE}"'), (r"\ud83d", 1, "line 1 is only half of a surrogate pair")],
+)
+def test_config_show_reads_the_escapes_of_json(tmp_path: Path, escaped: str, exit_code: int, shown: str) -> None:
+    (file := tmp_path / "config.json").write_text(f'{{"name": "a{escaped}"}}')
+    result = CliRunner().invoke(main, ["config", "show", f"--config-file={file}"], catch_exceptions=False)
+    assert (result.exit_code, shown in result.output) == (exit_code, True), result.output
