@@ -13,7 +13,8 @@ from click.testing import CliRunner
 
 from tests.harness.servers import free_ports
 from tests.harness.wire import Connection
-from trioetcd.cli.replication.monitoring import metrics_option, serving_status
+from trioetcd.cli.metrics_option import metrics_option
+from trioetcd.cli.status_server import serving_status
 from trioetcd.config import Url
 from trioetcd.log import null_logger
 from trioetcd.metrics.families import Row

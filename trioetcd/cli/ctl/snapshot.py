@@ -6,8 +6,8 @@ import hashlib
 import posixpath
 import re
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from io import BufferedIOBase
@@ -26,14 +26,40 @@ from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.file_argument import file_path
+from trioetcd.cli.metrics_option import metrics_option
 from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.transport.failures import Meaning, persist, with_meaning
+from trioetcd.config import Url
 from trioetcd.tools.backup.stores import Cipher, Store
 from trioetcd.tools.backup.stores.directory import Directory
 
 _DIGEST_BYTES: Final = 32
+
+
+class ScheduleStatus:
+    """The outcome of `--every` so far."""
+
+    def __init__(self, *, every_seconds: float) -> None:
+        self._every_seconds = every_seconds
+        self._started_at, self._saved_at = trio.current_time(), -inf
+        self.error = ""
+
+    def note_success(self) -> None:
+        self._saved_at, self.error = trio.current_time(), ""
+
+    @property
+    def age_seconds(self) -> float:
+        return trio.current_time() - self._saved_at
+
+    @property
+    def problem(self) -> str:
+        """An attempt has no time limit by default, so one that hangs never fails. /health needs no login."""
+        if self.error:
+            return "the last attempt failed; the command's output has the reason"
+        is_overdue = trio.current_time() - max(self._started_at, self._saved_at) > 2 * self._every_seconds
+        return "no snapshot has been saved for two intervals" if is_overdue else ""
 
 
 @command(needs="snapshot save expects one argument <filename>")
@@ -41,8 +67,17 @@ _DIGEST_BYTES: Final = 32
 @click.option("--every", type=Duration(), help="Save a snapshot at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(min=1), default=None, help="Number of snapshots to keep with --every.")
 @recipient_option
+@metrics_option
 @unbounded
-async def save(call: Invocation, file: str, every: float | None, keep: int | None, encrypt: Cipher | None) -> None:
+async def save(
+    call: Invocation,
+    file: str,
+    *,
+    every: float | None,
+    keep: int | None,
+    encrypt: Cipher | None,
+    metrics_urls: Sequence[Url],
+) -> None:
     """Save a snapshot of a member to FILE.
 
     FILE may be an s3:// URL, or - for standard output. It is written atomically, and a local file is readable only by
@@ -51,13 +86,15 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     With --every, a UTC timestamp is added to each name: backup.snap becomes backup-20270131T235900Z.snap. A failed
     snapshot is reported, and the schedule continues. Without a quorum these fail, so that they cannot be outdated.
     A learner cannot check the quorum. It must be the only endpoint, and is skipped if it has no leader or has applied
-    nothing new.
+    nothing new. --listen-metrics-urls reports the last success and any failure, for the backup's alerts.
 
     --keep counts the snapshot that was just saved and those with an earlier date. Snapshots that are dated in the
     future cause a warning, and are left alone.
     """
     if every is None and keep is not None:
         raise bad_arguments("--keep requires --every")
+    if every is None and metrics_urls:
+        raise bad_arguments("--listen-metrics-urls requires --every")
     if every is not None and file == "-":
         raise bad_arguments("--every needs a file name, not standard output")
     if every == 0:
@@ -74,22 +111,45 @@ async def save(call: Invocation, file: str, every: float | None, keep: int | Non
     call.lift_timeout()
     stem, suffix, seconds = Path(name).stem, Path(name).suffix, call.settings.command_seconds or inf
     pattern = re.compile(re.escape(stem) + r"-\d{8}T\d{6}Z" + re.escape(suffix))
-    saved_index = 0
-    while True:
-        started = trio.current_time()
-        newest = f"{stem}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}{suffix}"
-        try:
-            with trio.move_on_after(seconds) as timeout, _refusing(file):
-                saved_index = await _save(call, store, newest, encrypt, partial(_require_current, call, saved_index))
-            if timeout.cancelled_caught:
-                reason = await timeout_reason(call.client, call.settings, seconds)
-                click.echo(f"Error: {escape_text(reason)}", err=True)
-            elif keep:
-                with _refusing(file):
-                    await trio.to_thread.run_sync(_remove_old, store, pattern, newest, keep, abandon_on_cancel=True)
-        except Refusal as error:
-            click.echo(f"Error: {escape_text(str(error))}", err=True)
-        await trio.sleep_until(started + every)
+    saved_index, status = 0, ScheduleStatus(every_seconds=every)
+    async with _reporting(metrics_urls, status):
+        while True:
+            started = trio.current_time()
+            newest = f"{stem}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}{suffix}"
+            try:
+                with trio.move_on_after(seconds) as timeout, _refusing(file):
+                    saved_index = await _save(
+                        call, store, newest, encrypt, partial(_require_current, call, saved_index)
+                    )
+                if timeout.cancelled_caught:
+                    raise Refusal(await timeout_reason(call.client, call.settings, seconds))
+                status.note_success()
+                if keep:
+                    with _refusing(file):
+                        await trio.to_thread.run_sync(_remove_old, store, pattern, newest, keep, abandon_on_cancel=True)
+            except Refusal as error:
+                status.error = str(error)
+                click.echo(f"Error: {escape_text(status.error)}", err=True)
+            await trio.sleep_until(started + every)
+
+
+@asynccontextmanager
+async def _reporting(urls: Sequence[Url], status: ScheduleStatus) -> AsyncIterator[None]:
+    """The metrics have the names of the continuous backup's, so its alerts cover both."""
+    async with AsyncExitStack() as stack:
+        if urls:
+            from trioetcd.cli.status_server import serving_status  # noqa: PLC0415 # loads the HTTP server
+            from trioetcd.log import null_logger  # noqa: PLC0415 # likewise
+            from trioetcd.metrics.families import Row  # noqa: PLC0415 # likewise
+
+            rows = (
+                Row("trioetcd_backup_snapshot_age_seconds", "Age of the newest snapshot.", lambda s: s.age_seconds),
+                Row("trioetcd_backup_snapshot_failed", "1 if the last attempt failed.", lambda s: bool(s.problem)),
+            )
+            with _refusing("--listen-metrics-urls"):
+                serving = serving_status(urls, status=lambda: status, rows=rows, log=null_logger())
+                await stack.enter_async_context(serving)
+        yield
 
 
 async def _warn_without_leader(call: Invocation) -> None:
