@@ -16,7 +16,8 @@ from trioetcd.config.advice import advise
 _POD_NAME: Final = re.compile(r"trioetcd-\d+")
 _UNLISTED: Final = "set --name to"
 _NEEDS_A_HOST: Final = re.compile(
-    rf"\saside\b|if other members have the data|trioetcd (?:join|recover|member add|member replace)|{_UNLISTED}"
+    r"\saside\b|if other members have the data|if a restore missed"
+    rf"|trioetcd (?:join|recover|member add|member replace)|{_UNLISTED}"
 )
 _CLAUSE_END: Final = re.compile(r"[.:;] ")
 

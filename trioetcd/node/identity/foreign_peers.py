@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.log import Logger
-from trioetcd.node.identity.conflicts import HOW_TO_CHOOSE
+from trioetcd.node.identity.conflicts import how_to_resolve
 from trioetcd.node.identity.sides import difference
 from trioetcd.node.identity.statement import Meeting, Program, Statement
 
@@ -51,7 +51,7 @@ class ForeignPeers:
         now, last = trio.current_time(), self._sightings.get(url)
         if other is not None and (reason := foreign_reason(own, other)) is not None:
             if last is None:
-                remedy = f"check that the URL leads to the right machine; if it does, {HOW_TO_CHOOSE}"
+                remedy = f"check that the URL leads to the right machine; if it does, {how_to_resolve(reason)}"
                 self._log.warning(FOUND, url=url, reason=reason, remedy=remedy)
             since = now if last is None or last.split_since is None else last.split_since
             is_split = other.meeting is Meeting.MUTUAL and own.has_quorum and not is_conflict

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from trioetcd.node.identity.statement import Statement
-from trioetcd.storage.identity.claims import contradiction
+from trioetcd.storage.identity.claims import BLANK, contradiction, explain_seeds, seeds_differ
 
 
 def difference(own: Statement, other: Statement) -> str | None:
     """Explain why two members are on different sides, or return None if nothing shows that."""
     if own.cluster_id != other.cluster_id:
-        return f"it is in cluster {other.cluster_id:x}, and this member is in {own.cluster_id:x}"
+        # A restore gives new IDs to a cluster whose members have ever changed.
+        is_reseeded = BLANK not in (own.claim, other.claim) and seeds_differ(own.claim, other.claim)
+        cause = f"; {explain_seeds(own.claim, other.claim)}" if is_reseeded else ""
+        return f"it is in cluster {other.cluster_id:x}, and this member is in {own.cluster_id:x}{cause}"
     if own.member_id in other.lineage.evicted:
         return "it removed this member when it was started with --force-new-cluster"
     if other.member_id in own.lineage.evicted:

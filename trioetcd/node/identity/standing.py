@@ -22,7 +22,7 @@ from typing import Final
 import trio
 
 from trioetcd.log import Logger
-from trioetcd.node.identity.conflicts import HOW_TO_CHOOSE, Conflicts
+from trioetcd.node.identity.conflicts import Conflicts, how_to_resolve
 from trioetcd.node.identity.foreign_peers import ForeignPeers
 from trioetcd.node.identity.rules import Stop
 from trioetcd.node.leadership import Leadership
@@ -216,7 +216,10 @@ class Standing:
 
     def _log_refusal(self, peer_id: int, reason: str) -> None:
         self._log.error(
-            "refusing a peer that has a different history", peer_id=f"{peer_id:x}", reason=reason, remedy=HOW_TO_CHOOSE
+            "refusing a peer that has a different history",
+            peer_id=f"{peer_id:x}",
+            reason=reason,
+            remedy=how_to_resolve(reason),
         )
 
     # -- messages

@@ -14,6 +14,7 @@ from typing import Final
 from trioetcd.config import MemberConfig, how_to_rejoin
 from trioetcd.config.advice import advise
 from trioetcd.config.layout import Layout
+from trioetcd.node.identity.conflicts import how_to_finish_restore
 from trioetcd.node.identity.rules import with_steps
 from trioetcd.node.startup.own_record import chosen_peer_urls
 from trioetcd.storage.disk.filesystem import FileSystem, read_file, replace_file
@@ -55,10 +56,12 @@ def clear_mark(filesystem: FileSystem, data_dir: Path) -> None:
 def explain_stop(config: MemberConfig, reason: str, *, is_listed: bool) -> str:
     """Add the remedies to the reason for which a member may not serve."""
     recover = shlex.join(["trioetcd", "recover", str(config.data_dir), *config.layout.wal_flag])
+    cure = how_to_finish_restore(reason, str(config.data_dir))
     return advise(
-        "{reason}[. ]This member keeps its data, but does not serve it[. ]To rejoin, {rejoin}[. ]To keep this data "
-        "instead, stop the other members and run `{recover}`",
+        "{reason}[. ]This member keeps its data, but does not serve it{cure}[. ]To rejoin, {rejoin}[. ]To keep this "
+        "data instead, stop the other members and run `{recover}`",
         reason=with_steps(reason),
+        cure=cure and advise("[; ]{cure}", cure=cure),
         rejoin=how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=is_listed),
         recover=recover,
     )
