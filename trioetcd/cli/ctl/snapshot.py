@@ -144,7 +144,7 @@ async def _reporting(urls: Sequence[Url], status: ScheduleStatus) -> AsyncIterat
 
             rows = (
                 Row("trioetcd_backup_snapshot_age_seconds", "Age of the newest snapshot.", lambda s: s.age_seconds),
-                Row("trioetcd_backup_snapshot_failed", "1 if the last attempt failed.", lambda s: bool(s.problem)),
+                Row("trioetcd_backup_snapshot_failed", "1 after a failed or late attempt.", lambda s: bool(s.problem)),
             )
             with _refusing("--listen-metrics-urls"):
                 serving = serving_status(urls, status=lambda: status, rows=rows, log=null_logger())
