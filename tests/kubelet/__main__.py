@@ -44,6 +44,7 @@ ON_KUBERNETES = {
         "monitors": Example.monitors,
         "update": Example.update,
         "backup": Example.backup,
+        "backup-s3": Example.backup_to_s3,
     },
     earlier: {"upgrade": StatefulSet.upgrade},
 }

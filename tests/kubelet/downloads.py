@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.harness.installs import CONDA_PACKAGES, installed
+from tests.harness.installs import CONDA_PACKAGES, conda_program, installed
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import require
 
@@ -86,7 +86,7 @@ class Downloads(NamedTuple):
 def download() -> Downloads:
     """Raises `Unavailable` without debootstrap, micromamba or Go."""
     require("debootstrap")
-    operator_schemas()  # the node has no network
+    operator_schemas(), conda_program("weed")  # the node has no network
     packages = [f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ("server", "node", "client")] + ["coredns=1.8.4"]
     create = f'{require("micromamba")} create --quiet --yes --prefix=./env -c conda-forge "$@"'
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import json
 import re
+import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 
 import pytest
+import yaml
 
 from tests.harness.calls import wait_for
+from tests.harness.object_storage import BUCKET, Relay, client_environment, s3_server
 from tests.kubelet.containers import IMAGE
 from tests.kubelet.downloads import operator_schemas
 from tests.kubelet.manual import blocks
-from tests.kubelet.node import SECONDS_MAX, Node
+from tests.kubelet.node import ADDRESS, SECONDS_MAX, Node
 from tests.kubelet.stateful_set import MEMBERS, StatefulSet, client_tls, enter_namespace
 from trioetcd import __version__
 from trioetcd.client import EtcdError
@@ -100,6 +103,9 @@ class Example(StatefulSet):
         new = node.run(_UIDS)
         node.run(*blocks("Updating"))
         assert node.run(_UIDS) == new
+        node.run(f"kubectl rollout restart statefulset trioetcd; {MEMBERS} update")
+        assert set(node.run(_UIDS).split()).isdisjoint(new.split())
+        self.settle()
         self._wait_for_backup()
 
     def backup(self) -> None:
@@ -120,6 +126,30 @@ class Example(StatefulSet):
         self._wait_for_backup()
         assert "gap" not in node.run(listing)
         assert "Authentication Status: true" in node.run(f"{MEMBERS} ctl auth status")
+
+    def backup_to_s3(self) -> None:
+        """Replace the backup's component, and read the latest writes back from the bucket."""
+        node, path = self._node, self._node.path(f"/source/{OVERLAY}/kustomization.yaml")
+        overlay = yaml.safe_load(path.read_text().replace("components/backup ", "components/backup-s3 "))
+        overlay["patches"] = [one for one in overlay["patches"] if "trioetcd-backup" not in str(one)]
+        path.write_text(yaml.safe_dump(overlay))
+        with s3_server(node.logs / "s3") as port, _RelayForPods(port) as relay:
+            threading.Thread(target=relay.serve_forever, daemon=True).start()
+            variables = client_environment(f"http://{ADDRESS}:{relay.server_address[1]}", {})
+            variables |= {"AWS_REGION": "us-east-1", "DESTINATION": f"s3://{BUCKET}/example"}
+            literals = " ".join(f"--from-literal {name}={value}" for name, value in variables.items())
+            node.run(f"kubectl create secret generic trioetcd-backup-s3 {literals}; {_APPLY}")
+            node.run("kubectl rollout status deployment trioetcd-backup")
+            revision = self.writer.acknowledged[self._wait_for_backup() - 1][1]
+            node.run(f"GENERATION=1\n{blocks('Restoring the backup')[1]}")
+            relay.shutdown()
+        assert json.loads(node.run("trioetcd snapshot status backup.snap --write-out json"))["revision"] >= revision
+
+
+class _RelayForPods(Relay):
+    def server_bind(self) -> None:
+        self.server_address = (ADDRESS, 0)
+        super().server_bind()
 
 
 def example(node: Node) -> Example:

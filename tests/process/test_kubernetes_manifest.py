@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -25,6 +26,7 @@ from tests.harness.kubernetes import KubeApiServer
 from tests.harness.namespaces import PodNetwork, as_user, pod_network
 from tests.harness.servers import REPOSITORY, ServerError, lone_member, running
 from tests.process.container_files import dockerfile, get, manifests, start_of
+from trioetcd import __version__
 from trioetcd.cli.cert.issuing import MEMBER_NAME
 from trioetcd.config.sources import gather
 
@@ -74,6 +76,34 @@ def test_the_tls_overlay_secures_clients_and_peers() -> None:
     assert settings.text("trusted-ca-file") == settings.text("peer-trusted-ca-file") == "/etc/trioetcd/ca.pem"
     assert "NetworkPolicy" in resources
     assert settings.text("advertise-client-urls") == "https://trioetcd-0.trioetcd-members:2379"  # as in certificates
+
+
+@pytest.mark.parametrize("backup", ["backup", "backup-s3"])
+def test_the_components_connect_the_backup_in_any_order(tmp_path: Path, backup: str) -> None:
+    shutil.copytree(REPOSITORY / "contrib/kubernetes", tmp_path / "base")
+
+    def variables(*names: str) -> dict[str, object]:
+        """Return the backup's variables from `env` and from the ConfigMaps that exist."""
+        overlay = {"resources": ["base"], "components": [f"base/components/{name}" for name in names]}
+        (tmp_path / "kustomization.yaml").write_text(yaml.safe_dump(overlay))
+        output = subprocess.check_output([conda_program("kubectl"), "kustomize", tmp_path])
+        found = {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(output)}
+        assert (("PersistentVolumeClaim", "trioetcd-backup") in found) == (backup == "backup")
+        (container,) = found["Deployment", "trioetcd-backup"]["spec"]["template"]["spec"]["containers"]
+        result = {one["name"]: one.get("value") for one in container["env"]}
+        for source in container["envFrom"]:
+            result |= found.get(("ConfigMap", source.get("configMapRef", {}).get("name")), {}).get("data", {})
+        return result
+
+    alone, others = variables(backup), ("tls", "root-password", "monitoring")
+    assert alone["DESTINATION"] == ("/backup/1" if backup == "backup" else None)
+    assert variables(backup, *others) == (secured := variables(*reversed(others), backup))
+    assert secured.keys() - alone.keys() == {f"ETCDCTL_{name}" for name in ("CACERT", "CERT", "KEY", "USER")}
+
+
+def test_the_components_and_the_example_have_the_image_of_this_release() -> None:
+    text = "".join(path.read_text() for path in (REPOSITORY / "contrib").glob("kubernetes*/**/*.yaml"))
+    assert set(re.findall(r"(?:image: trioetcd:|newTag: )([\d.]+)", text)) == {__version__}
 
 
 class Pod:
