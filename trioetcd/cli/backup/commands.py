@@ -14,8 +14,9 @@ from trioetcd.cli.backup.restoring import restore, verify
 from trioetcd.cli.backup.stopping import Threads
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.settings import CtlGroup
-from trioetcd.cli.replication.monitoring import metrics_option, serving_status
+from trioetcd.cli.metrics_option import metrics_option
 from trioetcd.cli.replication.runtime import PositiveDuration, explained_failures, real_runtime, until_signal
+from trioetcd.cli.status_server import serving_status
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.config import Url
 from trioetcd.metrics.families import Row
