@@ -10,6 +10,7 @@ import shlex
 import sys
 from contextlib import ExitStack, asynccontextmanager, chdir, contextmanager
 from functools import partial
+from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
@@ -77,7 +78,7 @@ class World:
 
     def __init__(self, nursery, etcd, root, wire):
         self.etcd, self.root, self.wire = etcd, root, wire
-        self.clusters, self.relay = [etcd], None
+        self.clusters, self.relay, self.temporary = [etcd], None, None
         self._nursery = nursery
 
     async def add_cluster(self, **options):
@@ -172,6 +173,9 @@ def _simulated(world):
         replacements[f"trioetcd.{module}.Random"] = lambda: Random(seeds.random())
     with ExitStack() as stack:
         stack.enter_context(chdir(stack.enter_context(TemporaryDirectory())))
+        # Simulated clusters have the same ID, so one test's `undo` would continue that of another.
+        world.temporary = Path(stack.enter_context(TemporaryDirectory(prefix="a folder")))
+        replacements["tempfile.tempdir"] = str(world.temporary)
         for target, replacement in replacements.items():
             stack.enter_context(patch(target, replacement))
         yield

@@ -33,10 +33,10 @@ BLOCKS = {
     NO_QUORUM: 5,
     "Two clusters accept writes": 4,
     "The members' data differs": 2,
-    DELETED: 5,
+    DELETED: 7,
     "The root password is lost": 3,
     ALL_LOST: 2,
-    SNAPSHOTS: 3,  # the last is in tests/installation/test_tutorial.py
+    SNAPSHOTS: 4,  # the third is in tests/installation/test_tutorial.py
 }
 """How many command blocks the tests below run from each section."""
 
@@ -217,11 +217,17 @@ def test_a_member_whose_data_differs_is_found_and_replaced(page: Page) -> None:
 
 
 def test_deleted_keys_are_put_back_from_the_history_and_from_a_snapshot(page: Page) -> None:
-    history, put_back, restore, serve, copy = page.blocks(DELETED)
+    history, preview, put_back, overwrite, restore, serve, copy = page.blocks(DELETED)
     page.run("trioetcd put app/b 2; trioetcd compaction 3; trioetcd snapshot save backup.snap")
-    page.run("trioetcd del app/ --prefix; trioetcd put other 3")
-    deleted_at = int(re.search(r"(\d+)\t\d+ keys\tapp/a to ", page.run(history))[1])
-    page.run(f"REVISION={deleted_at}\n{put_back}")
+    page.run("for KEY in a b; do trioetcd del app/$KEY; done; trioetcd put other 3")
+    first, last = re.findall(r"(\d+)\t1 key\t", page.run(history))
+    assert page.run(f"FIRST={first} LAST={last}\n{preview}") == "2 keys\tdeleted\tapp/\n"
+    page.run(f"FIRST={first} LAST={last}\n{put_back}")
+    assert_recovered(page, {"app/a": "1", "app/b": "2", "other": "3"})
+
+    page.run("for KEY in a b; do trioetcd put app/$KEY wrong; done")
+    first, last = re.findall(r"(\d+)\tPUT\t.*\twrong", page.run(history.replace("--deletions", "")))
+    page.run(f"FIRST={first} LAST={last}\n{overwrite}")
     assert_recovered(page, {"app/a": "1", "app/b": "2", "other": "3"})
 
     page.run("trioetcd del app/ --prefix")
@@ -239,7 +245,7 @@ async def test_undoing_a_deletion_frees_a_lock_delivers_a_claimed_item_and_keeps
                 task_status.started()
                 await trio.sleep_forever()
 
-    history, put_back = page.blocks(DELETED)[:2]
+    history, _, put_back = page.blocks(DELETED)[:3]
     async with connect(page.environment["ETCDCTL_ENDPOINTS"].split(",")) as client:
         queue = client.queue("app/jobs")
         await queue.put("job")
@@ -249,7 +255,7 @@ async def test_undoing_a_deletion_frees_a_lock_delivers_a_claimed_item_and_keeps
             await client.delete("app/", prefix=True)
         await client.put("app/a", "later")
         deleted_at = int(re.search(r"(\d+)\t\d+ keys\t", await trio.to_thread.run_sync(page.run, history))[1])
-        await trio.to_thread.run_sync(page.run, f"REVISION={deleted_at}\n{put_back}")
+        await trio.to_thread.run_sync(page.run, f"FIRST={deleted_at} LAST={deleted_at}\n{put_back}")
         async with client.lock("app/lock", timeout=30), queue.work(timeout=30) as item:
             assert item == b"job"
         assert (await client.get("app/a")).kvs[0].value == b"later"
@@ -286,6 +292,12 @@ def test_a_lost_cluster_is_restored_from_the_documented_snapshot(page: Page) -> 
     assert_recovered(page, {"app/a": "1"})
     assert '"Revision" : 1000000002' in at(page, "m1", "get app/a --write-out fields")
     assert "has been compacted" in page.run("! trioetcd watch app/a --rev 4 2>&1")
+
+    page.run(page.blocks(SNAPSHOTS)[3])
+    page.kill(*NAMES)
+    page.run("mv former.snap backup.snap")
+    restore_all(page)
+    assert_recovered(page, {"app/a": "1", "later": "2"})
 
 
 def test_a_damaged_directory_is_salvaged(page: Page) -> None:

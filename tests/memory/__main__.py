@@ -15,6 +15,7 @@ from tests.memory.full import INPUTS, check_capacity, check_full
 from tests.memory.limit import check_limit
 from tests.memory.mix import check_mix
 from tests.memory.refusals import CASES, check_refusals
+from tests.memory.repair import check_growth, check_repair
 from tests.memory.transfer import check_transfer
 from tests.memory.unattended import check_unattended
 from tests.memory.workloads import WORKLOADS
@@ -25,19 +26,34 @@ def main() -> int:
     parser.add_argument(
         "check",
         nargs="?",
-        choices=("estimate", "limit", "transfer", "deletion", "capacity", "full", "refusals", "mix", "unattended"),
+        choices=(
+            "estimate",
+            "limit",
+            "transfer",
+            "deletion",
+            "capacity",
+            "full",
+            "refusals",
+            "mix",
+            "unattended",
+            "repair",
+            "repair-growth",
+        ),
         help="default: the first four, because the others take minutes",
     )
     parser.add_argument("--workload", choices=WORKLOADS, default="locks", help="the writes of `limit`")
     parser.add_argument(
         "--limit-mib", type=int, default=256, help="each limited member's memory; `transfer` accepts 0 for no limit"
     )
-    parser.add_argument("--release", choices=RELEASES, help="run an earlier release in `limit` and `transfer`")
+    parser.add_argument(
+        "--release", choices=RELEASES, help="run an earlier release in `limit`, `transfer` and `repair`"
+    )
     parser.add_argument("--inputs", nargs="+", choices=INPUTS, default=[*INPUTS], help="for `full` (default: all)")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES], help="for `refusals` (default: all)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="for `mix` (default: random)")
     parser.add_argument("--seconds", type=float, help="the duration of `mix` (600) or `unattended` (1800)")
     parser.add_argument("--flag", action="append", default=[], help="a member's flag, for `capacity` and `full`")
+    parser.add_argument("--percents", nargs="+", type=int, default=[55, 85], help="of the quota, for `repair`")
     arguments = parser.parse_args()
     try:
         if arguments.check in (None, "estimate"):
@@ -58,6 +74,10 @@ def main() -> int:
             check_mix(arguments.limit_mib << 20, arguments.seed, arguments.seconds or 600)
         if arguments.check == "unattended":
             check_unattended(arguments.limit_mib << 20, arguments.seconds or 1800)
+        if arguments.check == "repair":
+            check_repair(arguments.percents, arguments.release)
+        if arguments.check == "repair-growth":
+            check_growth()
     except Unavailable as error:
         print(f"SKIPPED: {error}", file=sys.stderr)
         return SKIPPED_EXIT_CODE

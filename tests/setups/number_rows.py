@@ -89,7 +89,7 @@ COMMANDS = {
     ),
     "watch": Command("watch k", "", {"--rev": (WAITS, COMPACTED, WAITS, NO)}),
     "history": Command("history k", "PUT\tk\tnew", {"--rev": (OK, NO, FUTURE, NO)}),
-    "undo": Command("undo --", "", {"REVISION": (NO, NO, FUTURE, NO)}),
+    "undo": Command("undo --", "", {"REVISIONS": (NO, NO, FUTURE, NO)}),
     "export": Command("export --prefix=k", '"value": "new"', {"--rev": (OK, NO, FUTURE, NO)}),
     "compaction": Command("compaction --", "compacted revision", {"TEXT": (OK, COMPACTED, FUTURE, NO)}),
     "lease grant": Command("lease grant --", r"TTL\(15s\)", {"TTL": (OK, OK, Refused("too large lease TTL"), NO)}),

@@ -12,8 +12,6 @@ from tests.harness.servers import lone_member, running
 from trioetcd.cli.ctl.output.display import Display
 from trioetcd.cli.main import main
 from trioetcd.client import blocking
-from trioetcd.storage.headroom import Headroom
-from trioetcd.testing.server import MemoryServer
 
 pytestmark = pytest.mark.process
 
@@ -82,19 +80,3 @@ def test_a_skipped_revision_selects_the_changes_after_the_gap(server):
             lines = ["2\tPUT\ta\tbefore\n", "1000000003\tPUT\ta\tafter\n"]
             assert history(server, "a") == (0, "".join(lines), "")
             assert history(server, "a", "--rev=3") == (0, lines[1], "")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("first", [[], ["--rev=52"]])
-def test_a_revision_that_does_not_fit_into_memory_is_not_reported_as_compacted(monkeypatch, first):
-    monkeypatch.setattr(Headroom, "is_exhausted", lambda *_: True)
-    monkeypatch.setattr(Display, "line", lambda *_: None)
-    with MemoryServer() as server, server.connect() as client:
-        for number in range(50):
-            client.put(f"k/{number:0100000}", "")
-        assert client.delete("k/", prefix=True).header.revision == 52
-        result = CliRunner().invoke(
-            main, ["history", f"--endpoints={server.host}:{server.port}", "k/", "--prefix", *first]
-        )
-    assert (result.exit_code, "compacted" in result.stderr) == (1, False)
-    assert "revision 52 changes too many of these keys" in result.stderr

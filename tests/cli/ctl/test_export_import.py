@@ -10,17 +10,17 @@ import trio
 from click.testing import CliRunner, Result
 from trio.testing import MockClock
 
+from tests.cli.ctl.key_writing import import_lines
 from tests.node.distance import distant_cluster
 from tests.node.limits.limited import limited
 from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.cli.ctl import export_import
-from trioetcd.cli.ctl.json_lines import KeyLine, LeaseLine, LineError, read_line
 from trioetcd.cli.ctl.key_reports import Tally
-from trioetcd.cli.ctl.key_writer import KeyWriter
 from trioetcd.client import EtcdError
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
+from trioetcd.tools.keys.lines import KeyLine, LeaseLine, LineError, read_line
 
 LEASES = 250
 
@@ -37,7 +37,7 @@ async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump
     exported, count = [], Tally("copied")
     async with distant_cluster(3, 0.05) as cluster:
         with trio.fail_after(3):
-            await KeyWriter(cluster.client).write(read_line(json.dumps(line)) for line in lines)
+            await import_lines(cluster.client, [read_line(json.dumps(line)) for line in lines])
         with trio.fail_after(3):
             await export_import._export(cluster.client, b"", exported.append, count)
     assert [json.loads(line) for line in exported] == lines
@@ -70,7 +70,7 @@ async def test_a_lease_that_expires_during_a_long_import_is_granted_again(autoju
 
     lines = [LeaseLine(7, 5), *(KeyLine(b"%d" % one, b"", 0) for one in range(150)), KeyLine(b"last", b"", 7)]
     async with MemoryCluster(1) as cluster:
-        await KeyWriter(Slow()).write(lines)
+        await import_lines(Slow(), lines)
         assert (await cluster.client.get("149")).count == 1
 
 
@@ -93,7 +93,7 @@ async def test_only_missing_keeps_a_key_that_is_created_just_before_its_transact
     lines = [LeaseLine(7, 60), *(KeyLine(b"%d" % one, b"old", 7 * (one == 9)) for one in range(10))]
     async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:
         client = cluster.client
-        await KeyWriter(Racing(), only_missing=True).write(lines)
+        await import_lines(Racing(), lines, only_missing=True)
         assert [pair.value async for pair in client.scan("", prefix=True)] == [b"old"] * 3 + [b"later"] + [b"old"] * 6
     assert capsys.readouterr().err == (
         "imported 9 keys\n1 key already existed, and was left unchanged\n"
@@ -190,7 +190,7 @@ async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: Moc
     lines = [line for one in range(1, 31) for line in (LeaseLine(one, 600), KeyLine(b"k%02d" % one, b"", one))]
     exported, count = [], Tally("copied")
     async with limited(tmp_path, "default: {calls-per-second: 2}") as world:
-        await KeyWriter(world.cluster.client).write(lines)
+        await import_lines(world.cluster.client, lines)
         await export_import._export(world.cluster.client, b"k", exported.append, count)
     assert [read_line(line) for line in exported] == lines
 
@@ -198,4 +198,4 @@ async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: Moc
 async def test_a_blocked_import_fails(autojump_clock: MockClock, tmp_path: Path):
     async with limited(tmp_path, "default: {blocked: true}") as world:
         with pytest.raises(EtcdError, match="too many requests"):
-            await KeyWriter(world.cluster.client).write([LeaseLine(1, 600)])
+            await import_lines(world.cluster.client, [LeaseLine(1, 600)])

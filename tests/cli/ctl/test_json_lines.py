@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trioetcd.cli.ctl.json_lines import LeaseLine, LineError, read_line
+from trioetcd.tools.keys.lines import LeaseLine, LineError, read_line
 
 
 @pytest.mark.parametrize("ttl", ["6000", "6000.0", "6e3", '"6000"', '"6000.0"'])

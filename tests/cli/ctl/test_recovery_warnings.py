@@ -10,18 +10,19 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from tests.cli.ctl.key_writing import import_lines
 from tests.tools.standby.rig import machine_of
 from trioetcd.api import messages as m
 from trioetcd.cli.backup import prefix
 from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.exits import Refusal
-from trioetcd.cli.ctl.json_lines import KeyLine, read_line
 from trioetcd.cli.ctl.key_reports import Tally
-from trioetcd.cli.ctl.key_writer import KeyWriter
 from trioetcd.client import PermissionDenied, put_op
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
-from trioetcd.tools.backup.prefix import SavedKeys, make_plan
+from trioetcd.tools.keys.from_backup import SavedKeys, make_plan
+from trioetcd.tools.keys.lines import KeyLine, read_line
+from trioetcd.tools.keys.rules import Rules
 
 COMMANDS = pytest.mark.parametrize("command", ["import", "import --only-missing", "restore-prefix"])
 
@@ -30,16 +31,16 @@ async def save(cluster, command):
     """Return a function that writes the current keys back."""
     client, lines = cluster.client, []
     await export_import._export(client, b"", lines.append, Tally("exported"))
-    saved = SavedKeys(machine_of(cluster), b"", BytesIO())
+    saved = SavedKeys(machine_of(cluster), b"", BytesIO(), Rules())
 
     async def restore():
         if command == "restore-prefix":
             show = partial(prefix._show, overwrites=True)
-            plan = await make_plan(client, saved, overwrites=True, keeps_ended_leases=False, show=show)
-            await prefix._write(SimpleNamespace(client=client), saved, plan)
+            plan = await make_plan(client, saved, overwrites=True, show=show)
+            await prefix._write(SimpleNamespace(client=client), plan)
         else:
-            writer = KeyWriter(client, only_missing=command != "import")
-            await writer.write(export_import._surveyed(writer, (read_line(line.decode()) for line in lines)))
+            parsed = [read_line(line.decode()) for line in lines]
+            await import_lines(client, parsed, only_missing=command != "import")
 
     return restore
 
@@ -122,8 +123,8 @@ async def test_an_import_that_fails_later_still_names_the_first_locks(autojump_c
     async with MemoryCluster(1) as cluster:
         await cluster.client.lease_grant(60, lease_id=7)
         with pytest.raises(Refusal, match="too large"):
-            await KeyWriter(cluster.client, only_missing=False).write(lines)
-    assert listed(capsys.readouterr().err) == [*(f"\\x1b{one:02}/7" for one in range(10)), "and 2 more"]
+            await import_lines(cluster.client, lines, only_missing=False)
+    assert listed(capsys.readouterr().err) == ["large", *(f"\\x1b{one:02}/7" for one in range(10)), "and 2 more"]
 
 
 async def test_a_user_who_cannot_read_can_still_import(autojump_clock, capsys):
@@ -143,7 +144,7 @@ async def test_a_user_who_cannot_read_can_still_import(autojump_clock, capsys):
         async with open_client(cluster.network, endpoints, Random(0), credentials=("writer", "w")) as client:
             with pytest.raises(PermissionDenied):
                 await client.get("lock/7")
-            await KeyWriter(client).write([KeyLine(b"lock/7", b"", 7), KeyLine(b"k", b"", 7)])
+            await import_lines(client, [KeyLine(b"lock/7", b"", 7), KeyLine(b"k", b"", 7)])
     assert listed(text := capsys.readouterr().err) == ["lock/7"]
     assert text.startswith("imported 1 key\n")
 
@@ -155,5 +156,5 @@ async def test_only_missing_names_the_kept_keys_whose_values_differ(autojump_clo
     async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:
         for key, (_, current) in values.items():
             await cluster.client.put(key, current)
-        await KeyWriter(cluster.client, only_missing=True).write(lines)
+        await import_lines(cluster.client, lines, only_missing=True)
     assert listed(capsys.readouterr().err) == ["emptied", "filled"]

@@ -168,3 +168,39 @@ async def test_a_lost_cluster_does_not_look_like_the_end(autojump_clock, replay_
                 await member.start()
             with trio.fail_after(30), pytest.raises(error):
                 _ = [event async for event in history]
+
+
+async def test_a_member_that_is_still_building_a_replay_keeps_its_stream(autojump_clock, replay_limit, monkeypatch):
+    async def release():
+        await trio.sleep(60)
+        replay_limit["revision"] = None
+        hubs[0].wake()
+
+    def add(hub, watcher, original=WatchHub.add):
+        hubs.append(hub)
+        original(hub, watcher)
+
+    hubs = []
+    async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
+        expected, replay_limit["revision"] = await write_five(cluster.client), 3
+        monkeypatch.setattr(WatchHub, "add", add)
+        nursery.start_soon(release)
+        assert await changes_of(cluster.client, "k") == expected
+    assert len(hubs) == 1
+
+
+@pytest.mark.parametrize("max_txn_ops", [1, 128])
+async def test_deleted_values_are_read_until_a_compaction_overtakes_them(autojump_clock, max_txn_ops):
+    async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:
+        client, values = cluster.client, []
+        for number in range(20):
+            await client.put("k", str(number))
+            revision = (await client.delete("k")).header.revision
+        async with client.history("k", deletions=True) as history:
+            assert [int(one.prev_kv.value) async for one in history] == [*range(20)]
+        async with client.history("k", deletions=True) as history:
+            await client.compact(revision)
+            with pytest.raises(Compacted) as caught:  # noqa: PT012 # it depends on how many were read ahead
+                async for event in history:
+                    values += [int(event.prev_kv.value)]
+        assert (caught.value.revision, values) == (revision, [*range(len(values))])

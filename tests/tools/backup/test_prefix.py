@@ -19,7 +19,14 @@ from tests.tools.standby.rig import Pair, machine_of
 from trioetcd.cli.backup.commands import backup
 from trioetcd.client import blocking, put_op
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.tools.backup.prefix import SavedKeys, State, make_plan, write_keys
+from trioetcd.tools.keys.from_backup import SavedKeys, State, make_plan
+from trioetcd.tools.keys.rules import WRITES, Rules
+
+
+async def carry_out(client, plan) -> dict[bytes, bool]:
+    """Return whether each key was written."""
+    await plan.carry_out(client, report := Mock())
+    return {line.key: call.args[0] in WRITES for call in report.note.call_args_list for line in call.args[1]}
 
 
 async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> dict[bytes, State]:
@@ -28,10 +35,9 @@ async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> d
         pair.source_client,
         saved,
         overwrites=overwrites,
-        keeps_ended_leases=True,
         show=lambda a, b: shown.update({b: a}),
     )
-    await write_keys(pair.source_client, saved, plan, lambda _, is_written: is_written or pytest.fail("skipped"))
+    assert all((await carry_out(pair.source_client, plan)).values())
     return shown
 
 
@@ -55,7 +61,10 @@ async def test_missing_keys_are_created_changed_ones_are_overwritten_on_request_
         "p0": 0,
     }.items():
         await client.put(key, "old", lease=lease)
-    saved, expected = SavedKeys(machine_of(pair.source), b"p/", BytesIO()), await contents(pair)
+    saved, expected = (
+        SavedKeys(machine_of(pair.source), b"p/", BytesIO(), Rules(grants_ended=True)),
+        await contents(pair),
+    )
     await client.lease_revoke(ended)
     for key in ("p", "p/live", "p/z", "p0"):
         await client.delete(key)
@@ -80,23 +89,25 @@ async def test_a_key_whose_lease_is_missing_is_restored_without_one(autojump_clo
     client = pair.source_client
     leases = machine_of(pair.standby).leases  # which has none
     await client.put("p/orphan", "v", lease=(await client.lease_grant(100)).ID)
-    saved = SavedKeys(Mock(store=machine_of(pair.source).store, leases=leases), b"p/", BytesIO())
+    saved = SavedKeys(
+        Mock(store=machine_of(pair.source).store, leases=leases), b"p/", BytesIO(), Rules(grants_ended=True)
+    )
     await client.delete("p/orphan")
     await restore_prefix(pair, saved, overwrites=False)
     assert (await contents(pair))[b"p/orphan"] == (b"v", 0)
 
 
 async def test_a_key_that_is_written_after_the_plan_is_skipped(autojump_clock: MockClock, pair: Pair) -> None:
-    client, reports = pair.source_client, {}
+    client = pair.source_client
     for key in "abc":
         await client.put(f"p/{key}", "old")
-    saved = SavedKeys(machine_of(pair.source), b"p/", BytesIO())
+    saved = SavedKeys(machine_of(pair.source), b"p/", BytesIO(), Rules(grants_ended=True))
     await client.delete("p/", prefix=True)
     await client.put("p/b", "changed")
-    plan = await make_plan(client, saved, overwrites=True, keeps_ended_leases=True, show=lambda *_: None)
+    plan = await make_plan(client, saved, overwrites=True, show=lambda *_: None)
     for key in "ab":
         await client.put(f"p/{key}", "newest")
-    await write_keys(client, saved, plan, lambda one, is_written: reports.update({one.key: is_written}))
+    reports = await carry_out(client, plan)
     assert reports == {b"p/a": False, b"p/b": False, b"p/c": True}
     assert [one.value for one in (await client.get("p/", prefix=True)).kvs] == [b"newest", b"newest", b"old"]
 
@@ -110,7 +121,10 @@ async def test_many_and_large_keys_fit_into_the_limits_of_a_transaction(
     for start in range(3):
         await client.txn(success=[put_op(b"\xff%d/%d" % (start, number), "v") for number in range(100)])
         await client.put(b"\xff\xff%d" % start, bytes(900_000))
-    saved, expected = SavedKeys(machine_of(pair.source), prefix, BytesIO()), await contents(pair)
+    saved, expected = (
+        SavedKeys(machine_of(pair.source), prefix, BytesIO(), Rules(grants_ended=True)),
+        await contents(pair),
+    )
     await client.delete(prefix, prefix=True)
     await restore_prefix(pair, saved, overwrites=False)
     assert await contents(pair) == expected
@@ -163,14 +177,14 @@ def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path, monkeypatc
 @pytest.mark.parametrize("limit", [{"max_txn_ops": 1}, {"max_txn_ops": 16}, {"max_request_bytes": 2000}])
 async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock: MockClock, limit: dict) -> None:
     async with MemoryCluster(1, **limit) as cluster:
-        client, written = cluster.client, {}
+        client = cluster.client
         for number in range(40):
             await client.put(f"p/{number}", "v" * 100)
-        saved = SavedKeys(machine_of(cluster), b"p/", BytesIO())
+        saved = SavedKeys(machine_of(cluster), b"p/", BytesIO(), Rules(grants_ended=True))
         await client.delete("p/", prefix=True)
-        plan = await make_plan(client, saved, overwrites=False, keeps_ended_leases=True, show=lambda *_: None)
+        plan = await make_plan(client, saved, overwrites=False, show=lambda *_: None)
         await client.put("p/7", "changed after the plan")
-        await write_keys(client, saved, plan, lambda one, is_written: written.update({one.key: is_written}))
+        written = await carry_out(client, plan)
         assert written == {b"p/%d" % number: number != 7 for number in range(40)}
         values = [one.value for one in (await client.get("p/", prefix=True)).kvs]
         assert sorted(values) == [b"changed after the plan", *[b"v" * 100] * 39]
@@ -185,7 +199,10 @@ async def test_short_leases_outlast_their_batch_on_a_slow_link(
     client = pair.source_client
     leases = [(await client.lease_grant(5)).ID for _ in range(100)]
     await client.txn(success=[put_op(f"p/{lease}", "v", lease=lease) for lease in leases])
-    saved, expected = SavedKeys(machine_of(pair.source), b"p/", BytesIO()), await contents(pair)
+    saved, expected = (
+        SavedKeys(machine_of(pair.source), b"p/", BytesIO(), Rules(grants_ended=True)),
+        await contents(pair),
+    )
     await trio.sleep(10)
     expiring = leases[:1] if is_expiring else []
 

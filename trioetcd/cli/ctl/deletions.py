@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import count
@@ -14,14 +14,13 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation
-from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.key_reports import count_keys
 from trioetcd.cli.ctl.output.simple import hex_text
 from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.progress import Progress
-from trioetcd.client import Client, Compacted, RolledBack
 from trioetcd.client.batches import granted_ttls, is_lock
 from trioetcd.client.blocks import background
+from trioetcd.tools.keys.lines import bytes_field
 
 _REVISIONS_PER_ROUND: Final = 500
 
@@ -29,9 +28,10 @@ _REVISIONS_PER_ROUND: Final = 500
 class Search:
     """Shows progress by the clock, because the server sends nothing while it scans revisions without deletions."""
 
-    def __init__(self) -> None:
+    def __init__(self, count: Callable[[], int] | None = None) -> None:
         self.progress = Progress()
         self.found = 0
+        self._count = count or (lambda: self.found)
 
     @asynccontextmanager
     async def showing(self) -> AsyncIterator[None]:
@@ -45,21 +45,7 @@ class Search:
     async def _show(self) -> None:
         for seconds in count(1):
             await trio.sleep(1)
-            self.progress.update(f"searching the history for {seconds} s; deleted keys: {self.found:,}")
-
-
-async def is_readable(client: Client, key: bytes, revision: int) -> bool:
-    """Return False if `revision` has been compacted.
-
-    A watch does not tell: a member also cancels it as compacted after a revision whose events do not fit into memory.
-    """
-    try:
-        await client.get(key or b"\0", revision=revision, count_only=True)
-    except RolledBack:
-        raise
-    except Compacted:
-        return False
-    return True
+            self.progress.update(f"searching the history for {seconds} s; keys found: {self._count():,}")
 
 
 @dataclass

@@ -13,9 +13,9 @@ from typing import IO, Final, NamedTuple
 import msgspec
 
 from trioetcd.cli.ctl.exits import Exit, Refusal
-from trioetcd.cli.ctl.json_lines import ACCEPTED_FORMATS, KeyLine
 from trioetcd.cli.ctl.key_reports import count_keys
 from trioetcd.cli.process.interrupts import raise_if_interrupted
+from trioetcd.tools.keys.lines import ACCEPTED_FORMATS, KeyLine
 from trioetcd.util import gc_tuning as garbage
 
 DUMP_CHARACTERS_MAX: Final = 2**30

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trioetcd.cli.ctl.documents import EXPANDED_BYTES_MAX, Document, Value, quote_key
-from trioetcd.cli.ctl.json_lines import KeyLine
+from trioetcd.tools.keys.lines import KeyLine
 
 
 class KeyMap:

@@ -10,9 +10,9 @@ import click
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.folders import Listing
-from trioetcd.cli.ctl.json_lines import bytes_field
 from trioetcd.cli.ctl.key_completion import complete_key
 from trioetcd.cli.ctl.output.terminal import decode_key, escape_line
+from trioetcd.tools.keys.lines import bytes_field
 
 
 @command("ls", needs="ls takes at most one prefix")

@@ -9,12 +9,12 @@ from typing import Final
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.documents import Value, quote_key
-from trioetcd.cli.ctl.json_lines import KeyLine
 from trioetcd.cli.ctl.key_map import KeyMap, join
 from trioetcd.cli.ctl.key_reports import KeyList, count_keys
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client, PermissionDenied, prefix_end
 from trioetcd.client.batches import write_in_parts
+from trioetcd.tools.keys.lines import KeyLine
 
 _READS_MAX: Final = 100
 """By default, etcd accepts 128 operations per transaction."""

@@ -1,0 +1,10 @@
+"""Puts keys back into a running cluster, for `import`, `undo` and `backup restore-prefix`.
+
+    a file (lines) ---+
+    from_history -----+--> spool --> rules --> writer
+    from_backup ------+
+
+Keys that are put back need their space twice, as history and as new keys. If that exceeds a quota, a compaction
+discards the history before the last key is back. Holding the history would only refuse the writes. So every source is
+read to its end, and is safe in a file, before the first write.
+"""
