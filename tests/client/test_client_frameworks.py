@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import NamedTuple
@@ -159,6 +159,31 @@ def test_the_fastapi_service_survives_a_leader_kill_and_an_outage_and_hands_over
             assert seconds < 6, "a lease of 10 s that is renewed every 3.3 s was left to expire"
             until("uvicorn to replace the worker", lambda: client.get("cleanup/", prefix=True).count == 2)
         assert client.leases().leases == []
+
+
+def test_a_replica_is_registered_only_while_its_port_is_open(project):
+    (port,) = free_ports(1)
+    line = documented("python").replace("python replica.py", "replica").replace("8000", str(port))
+    with MemoryServer() as etcd, etcd.connect() as root:
+        client = root.within(PATIENCE_SECONDS)
+        with (
+            client.watch("services/web/", prefix=True) as watch,
+            started(line, project, etcd.endpoints) as (process, log),
+        ):
+            assert next(watch).value.decode() == f"127.0.0.1:{port}"
+            assert request(port, "/orders/1/ship", "POST")[0] == 200
+            process.terminate()
+            with suppress(ConnectionError):
+                wait_for(
+                    lambda: request(port, "/ready")[0] is None or None,
+                    "a closed port",
+                    seconds_max=PATIENCE_SECONDS,
+                    every=0.01,
+                )
+            assert client.get("services/web/", prefix=True).count == 0
+            assert process.wait(PATIENCE_SECONDS) == -signal.SIGTERM
+            assert not client.call(m.LeaseLeasesRequest()).leases
+            assert "Traceback" not in log()
 
 
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn"])
