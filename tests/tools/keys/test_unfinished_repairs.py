@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.cli.ctl.repairs import FULL, NOT_FULL, after_first_write, compact_all, contents, delete, put_all
 from tests.cli.virtual_commands import open_world
+from tests.tools.keys.repairs import FULL, NOT_FULL, after_first_write, compact_all, contents, delete, put_all
 from trioetcd.client import put_op
+from trioetcd.client.operations.history import PairReader
 from trioetcd.testing.server import MemoryServer
 
 KEYS = {b"k/%03d" % number: b"\xff\n%d" % number for number in range(250)}
@@ -67,6 +68,22 @@ async def test_a_repeated_undo_continues_from_its_file(autojump_clock, monkeypat
         expected = {key: value for key, value in KEYS.items() if key not in (b"k/000", b"k/201")}
         assert await contents(world.root) == expected | {b"k/200": b"later"}
         assert files_of(world) == [file] * is_named
+
+
+async def test_the_keys_that_were_read_before_a_compaction_are_not_discarded(autojump_clock, monkeypatch):
+    async def compact_later(reader, wanted, read=PairReader.read):
+        monkeypatch.setattr(PairReader, "read", read)
+        pairs = await read(reader, wanted)
+        await compact_all(world.root)
+        return pairs
+
+    async with open_world() as world:
+        line = f"undo {await fill_and_delete(world.root)}"
+        monkeypatch.setattr(PairReader, "read", compact_later)
+        count, file = re.search(r"the (\d+) keys that .* into (.+), pass", (await world.run(line)).stderr).groups()
+        assert ((await world.run(line)).exit_code, await contents(world.root)) == (1, {})
+        await world.succeed(f"{line} --saved '{file}'")
+        assert await contents(world.root) == dict([*KEYS.items()][: int(count)])
 
 
 async def test_the_file_of_a_former_cluster_with_the_same_id_is_not_used(autojump_clock):
