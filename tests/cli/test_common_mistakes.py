@@ -102,6 +102,7 @@ def test_the_proxies_use_the_port_and_the_ttl(monkeypatch: pytest.MonkeyPatch) -
     assert (gateway.listen_addr, proxy["listen_addr"], proxy["resolver_ttl"]) == (*["127.0.0.1:3000"] * 2, 60)
 
 
+@pytest.mark.slow(quick_cases=9)
 @pytest.mark.parametrize("wrong", ["-o json", "-o=json", "-ojson", "--output json", "--json", "-o yaml"])
 @pytest.mark.parametrize("line", ["get k {}", "{} get k", "member {} list"])
 def test_the_output_becomes_json(endpoints: str, line: str, wrong: str) -> None:
@@ -134,7 +135,7 @@ def test_a_lease_is_granted_for_the_seconds_of_a_duration(endpoints: str) -> Non
     assert "TTL(600s)" in run(f"lease grant {advice(run('lease grant 1d'), 'such as (.*)')} {endpoints}").stdout
 
 
-@pytest.mark.slow(unless={"name": "db1"})
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["node1", "db1"])  # the second is a hexadecimal number
 async def test_a_members_id_replaces_its_name(autojump_clock, name: str) -> None:
     async with open_world(3) as world:

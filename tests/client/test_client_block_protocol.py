@@ -113,7 +113,7 @@ async def time_out_in_asyncio(block):
         await asyncio.sleep(60)  # the line that waits
 
 
-@pytest.mark.slow(unless={"name": "trio"})
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "time_out"), [("trio", time_out_in_trio), ("asyncio", time_out_in_asyncio)])
 def test_a_timeout_around_a_block_shows_the_line_that_waited(name, time_out, etcd, tmp_path):
     async def test():

@@ -65,6 +65,7 @@ def enter_blocking(client, stack):
     client.lock("acquired").acquire()
 
 
+@pytest.mark.slow
 def test_blocking_blocks_do_not_keep_their_thread_alive(client):
     fill_queue(client)
     with ExitStack() as stack:
@@ -76,7 +77,7 @@ def test_blocking_blocks_do_not_keep_their_thread_alive(client):
         assert is_freed(reference)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "loop"), [("blocking", "asyncio"), ("blocking", "trio"), ("asyncio", "asyncio")])
 def test_blocks_do_not_keep_their_task_alive(etcd, client, name, loop):
     async def main():
@@ -112,6 +113,7 @@ async def test_a_trio_lock_does_not_keep_the_task_that_acquired_it_alive(etcd):
         await lock.release()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("way", ["lock", "campaign", "register", "acquire"])
 @pytest.mark.parametrize("name", ["asyncio", "blocking"])
 def test_an_unfinished_task_keeps_its_lease_although_the_program_has_no_reference_to_it(etcd, client, name, way):

@@ -65,6 +65,7 @@ def test_a_restore(root: Path, snapshot: Path, wal: str, number: int) -> None:
     check_each_fault(root, number, check)
 
 
+@pytest.mark.slow
 @each_error
 def test_a_restore_never_touches_existing_data(root: Path, snapshot: Path, number: int) -> None:
     serve(root)
@@ -93,6 +94,7 @@ def test_an_export_of_a_stopped_member(root: Path, number: int) -> None:
     check_each_fault(root, number, check)
 
 
+@pytest.mark.slow
 @each_error
 def test_an_export_never_replaces_a_file(root: Path, snapshot: Path, number: int) -> None:
     (target := root / "precious").write_text("earlier")
@@ -164,6 +166,7 @@ async def test_a_restore_from_a_continuous_backup(autojump_clock: MockClock, roo
     check_each_fault(root, number, check)
 
 
+@pytest.mark.slow
 def test_a_renewed_certificate_keeps_its_mode_and_its_link(root: Path) -> None:
     for command in (("ca",), ("client", "ann")):
         assert run("cert", *command, "--dir", root).exit_code == 0
@@ -178,6 +181,7 @@ def test_a_renewed_certificate_keeps_its_mode_and_its_link(root: Path) -> None:
     check_each_fault(root, errno.EIO, check)
 
 
+@pytest.mark.slow
 def test_a_cluster_folder_is_never_overwritten(root: Path) -> None:
     with ExitStack() as reserved:
         configure(1, root, {"snapshot-count": "7"}, reserved)

@@ -136,7 +136,7 @@ STARTS = (
 )
 
 
-@pytest.mark.slow(unless={"prepare": unfinished_restore, "number": errno.EIO})
+@pytest.mark.slow
 @pytest.mark.long(when=lambda prepare, number: prepare not in {stop_mark, unfinished_restore} or number != errno.EIO)
 @each_error
 @pytest.mark.parametrize("prepare", STARTS)
@@ -209,6 +209,7 @@ def test_a_database_of_another_user_is_not_reported_as_missing(root: Path) -> No
     assert serve(root) == State(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prepare", [separate_wal, conversion_with_separate_wal])
 def test_unreadable_entries_of_others_do_not_stop_a_start(root: Path, prepare) -> None:
     expected, settings = prepare(root)

@@ -118,6 +118,7 @@ def check_read(read: Callable[[], bytes | None], expected: bytes, fault: Fault) 
     assert read() == expected
 
 
+@pytest.mark.slow
 async def test_a_member_stops_if_a_swap_leaves_the_old_database(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,6 +132,7 @@ async def test_a_member_stops_if_a_swap_leaves_the_old_database(
         await assert_right_after_restart(cluster, behind)
 
 
+@pytest.mark.slow
 async def test_a_standby_stops_if_a_resync_leaves_the_old_database(
     autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,6 +152,7 @@ async def test_a_standby_stops_if_a_resync_leaves_the_old_database(
             await pair.source_client.put("later", "new")
 
 
+@pytest.mark.slow
 async def test_the_received_database_is_kept_while_a_failed_swap_stops_the_member(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,6 +180,7 @@ async def test_the_received_database_is_kept_while_a_failed_swap_stops_the_membe
         await assert_right_after_restart(cluster, behind)
 
 
+@pytest.mark.slow
 @each_error
 def test_opening_a_database_with_staged_values(root: Path, number: int) -> None:
     """These values, the chunks of a standby's resync, are in files of their own."""

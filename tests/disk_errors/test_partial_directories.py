@@ -50,6 +50,7 @@ def test_a_restore_after_only_member_was_removed(root: Path, data: Path) -> None
     assert serve(root) == State(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["etcd-original", "etcd-original.1"])
 def test_a_restore_keeps_the_files_from_before_a_conversion(root: Path, data: Path, name: str) -> None:
     remove(data, "member")
@@ -85,7 +86,7 @@ def test_anything_else_keeps_a_directory_from_being_empty(root: Path, name: str)
     assert not is_empty(OsFileSystem(), root)
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("missing", "named"),
     [

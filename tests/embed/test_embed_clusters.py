@@ -177,6 +177,7 @@ async def test_the_standard_logger_replaces_the_log_settings(caplog: pytest.LogC
             assert "INFO" in {record.levelname for record in caplog.records}
 
 
+@pytest.mark.slow
 async def test_joining_with_credentials() -> None:
     first = {"name": "b", "listen_peer_urls": "unix://b:1", "listen_client_urls": "unix://b:2", "bcrypt_cost": 4}
     async with embed("b", **first, **FAST) as b:

@@ -79,6 +79,7 @@ def test_an_embedded_member_and_its_clients(
     assert leaks(caplog.text, PASSWORD) == []
 
 
+@pytest.mark.slow
 async def test_peers_and_the_proxy(autojump_clock: object, caplog: pytest.LogCaptureFixture) -> None:
     async with VirtualEtcd(3, auth=True).running() as etcd, proxied(etcd.cluster) as proxy:
         user, password = etcd.credentials

@@ -38,6 +38,7 @@ def test_the_client_and_testing_clusters_run_on_simulated_windows(tmp_path: Path
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_the_server_exits_with_a_clear_error_if_leveldb_is_not_installed(tmp_path: Path) -> None:
     urls = ("--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0")
     done = run_on("win32", tmp_path, "-m", "trioetcd", "serve", *urls, "--advertise-client-urls=http://127.0.0.1:0")
@@ -47,6 +48,7 @@ def test_the_server_exits_with_a_clear_error_if_leveldb_is_not_installed(tmp_pat
     assert [*tmp_path.iterdir()] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["plyvel", "plyvel_next"])
 def test_a_binding_that_cannot_be_loaded_is_reported_with_the_error_of_the_loader(tmp_path: Path, package: str) -> None:
     reason = "libleveldb.so.1d: cannot open shared object file"

@@ -553,7 +553,7 @@ async def test_a_join_that_fails_to_start_leaves_a_learner_that_it_did_not_add(a
         assert cluster.leader().parts.machine.members.knows(added.member.ID)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["before the start", "while it asks its peers"])
 async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monkeypatch, when):
     async with healing_cluster() as cluster:

@@ -133,7 +133,7 @@ async def test_calls_and_streams_leave_no_cycles(autojump_clock, route, ending):
             assert_no_cycles(is_request_or_connection)
 
 
-@pytest.mark.slow(unless={"protocol": "grpc"})
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_streams_that_the_member_ends_leave_no_cycles(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path) as world:

@@ -224,6 +224,7 @@ def live_connection_types() -> set[str]:
     return {type(one).__name__ for one in gc.get_objects()} & OF_A_CONNECTION
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 async def test_closed_connections_are_freed_without_garbage_collection(network: AnyPort) -> None:
     """Otherwise, thousands of closed connections leave half a million objects, whose collection takes a second."""

@@ -105,6 +105,7 @@ def test_a_failing_seed_reproduces_the_same_violation(copy: Path) -> None:
         assert len({_simulate(f"--seed={first[0]}", root=copy, status=1) for _ in range(2)}) == 1
 
 
+@pytest.mark.slow
 def test_the_same_seed_produces_an_identical_run_in_another_process() -> None:
     """Runs must not depend on set order or string hashes, which differ between processes."""
     outputs = {_simulate("--seed", "11", hash_seed=hash_seed) for hash_seed in ("1", "2")}

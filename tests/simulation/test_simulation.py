@@ -147,6 +147,7 @@ def test_each_overridden_constant_exists_and_differs_from_its_override_values(na
     assert resolve_name(name) not in (LIMITS | STORM_LIMITS)[name]
 
 
+@pytest.mark.slow(quick_cases=12)
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
 def test_each_planted_bug_still_patches_the_current_source_and_compiles(bug):
     for path, source in map(mutate, bug.edits):

@@ -13,6 +13,7 @@ async def _do_nothing(*_):
     """Replaces a method."""
 
 
+@pytest.mark.slow
 def test_leases_expire_neither_early_nor_late():
     reached = run_seed(1)
     assert reached["lease that outlived a run"]

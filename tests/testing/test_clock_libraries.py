@@ -28,6 +28,7 @@ def seconds():
     return round(time.time() - datetime(2030, 1, 1, 0, 0, 5, tzinfo=UTC).timestamp(), 1)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_async", [True, False], ids=["async", "in a thread"])
 async def test_tenacity_gives_up_after_its_delay(is_async, virtual_etcd_aio):
     def fail():
@@ -65,6 +66,7 @@ async def test_cachetools_expires_its_items(virtual_etcd_aio):
         assert [*("k" in cache for cache in caches), cached_object() is first] == [is_kept] * 3
 
 
+@pytest.mark.slow
 async def test_apscheduler_runs_each_job_on_time(virtual_etcd_aio):
     async def note(name):
         runs[name].append(seconds())

@@ -88,6 +88,7 @@ async def test_a_trio_program_has_the_same_clocks(virtual_etcd):
     assert random.random() == random.Random(0).random()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", [KeyError, TimeoutError, KeyboardInterrupt])
 def test_the_real_clocks_are_back_however_a_run_ends(ending):
     async def main():
@@ -188,6 +189,7 @@ async def test_real_clocks_can_be_kept(virtual_etcd_aio):
     assert all(new - old < 86_400 for old, new in zip(first, readings(), strict=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mock", [freezegun.freeze_time, partial(time_machine.travel, tick=False)])
 def test_a_wall_clock_that_is_already_mocked_stays_so(mock):
     async def main():
@@ -211,6 +213,7 @@ def test_the_log_does_not_read_a_mocked_clock(real_clocks):
     mock.assert_not_called()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{"start": "2030-01-01"}, {"start": "soon"}, {"start": 5}, {"start": PAST, "real_clocks": True}]
 )

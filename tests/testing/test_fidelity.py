@@ -10,6 +10,7 @@ from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disk_seconds", [0, 0.02])
 async def test_every_member_of_a_memory_cluster_serves_when_its_block_starts(autojump_clock, disk_seconds):
     async with MemoryCluster(3, disk_seconds=disk_seconds) as cluster:

@@ -74,6 +74,7 @@ def test_a_timedelta_gets_its_remedy_on_the_real_clock(etcd) -> None:
     etcd.advance(timedelta(hours=1).total_seconds())
 
 
+@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 async def test_a_timedelta_gets_its_remedy_under_trio(virtual_etcd) -> None:
     with pytest.raises(TypeError, match="total_seconds"):
@@ -81,6 +82,7 @@ async def test_a_timedelta_gets_its_remedy_under_trio(virtual_etcd) -> None:
     await virtual_etcd.advance(timedelta(minutes=1).total_seconds())
 
 
+@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 async def test_a_timedelta_gets_its_remedy_under_asyncio(virtual_etcd_aio) -> None:
     with pytest.raises(TypeError, match="total_seconds"):

@@ -104,7 +104,7 @@ async def test_a_backup_continues_in_an_encrypted_destination_once_it_has_a_reci
     assert "Restored revision 3 " in archive.restore("--revision=3")
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["stop that process", "its own directory"])
 async def test_a_second_backup_runs_after_the_first_or_in_another_directory(
     autojump_clock: MockClock, archive: Backups, pair: Pair, remedy: str
@@ -182,7 +182,7 @@ async def test_verify_passes_once_the_clock_of_a_running_backup_is_corrected(
     assert is_current(archive)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("package", "importer"), [("pyrage", "encryption"), ("obstore", "bucket")])
 async def test_the_extra_that_the_error_names_has_the_missing_package(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch, package: str, importer: str

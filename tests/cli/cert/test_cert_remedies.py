@@ -73,6 +73,7 @@ def test_corrected_arguments_are_accepted(line: str, message: str, corrected: st
     assert "Created" in there(corrected)
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     ("line", "status", "message"),
     [

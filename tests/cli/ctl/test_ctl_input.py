@@ -83,6 +83,7 @@ SAVED = ["utf-8", "utf-8-sig", "utf-16", "utf-32"]
 PASSWORD = " 上 密码 "  # in UTF-16, the first letter contains the byte of a newline
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("encoding", SAVED)
 @pytest.mark.parametrize("ending", ["\r\n", ""])
 async def test_a_password_file_means_the_same_on_standard_input(autojump_clock, tmp_path, encoding, ending):
@@ -95,6 +96,7 @@ async def test_a_password_file_means_the_same_on_standard_input(autojump_clock, 
         await world.succeed("user get new --user=new", content)
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("encoding", SAVED)
 async def test_the_lines_after_a_password_have_its_encoding(autojump_clock, encoding):
     async with open_world() as world:

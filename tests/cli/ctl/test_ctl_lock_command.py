@@ -161,7 +161,7 @@ def test_no_step_outlives_a_lost_lease(server: MemoryServer, *, is_stopping: boo
         pytest.param("sh step; touch next", WITHOUT_PROC, id="ps"),
     ],
 )
-@pytest.mark.slow(unless={"script": "sh step; touch next", "setup": ""})
+@pytest.mark.slow
 def test_no_step_outlives_a_killed_lock(server: MemoryServer, script: str, setup: str) -> None:
     """The step gets SIGTERM, and then SIGKILL because its cleanup never ends."""
     with locked(server, script, setup=setup) as process:

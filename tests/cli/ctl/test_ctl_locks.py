@@ -99,6 +99,7 @@ def test_names_and_owners_are_escaped(client: blocking.Client) -> None:
     }
 
 
+@pytest.mark.slow
 def test_a_lease_that_ends_during_the_command_passes_its_lock_on(
     client: blocking.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -111,7 +111,7 @@ async def test_lock_gives_up_without_a_trace(autojump_clock, wait, seconds):
         assert (len(await leases(world)), await trio.Path("ran").exists()) == (1, False)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("wait", "held_seconds"), [("0", 0), ("20s", 10)])
 async def test_the_wait_does_not_limit_how_long_the_lock_is_held(autojump_clock, wait, held_seconds):
     async def hold(task_status):

@@ -91,7 +91,7 @@ def test_salvage_replays_the_wal_up_to_the_damage_and_reports_the_loss(lagging, 
     assert f"revision {keys + 1}. Later writes may be missing" in result.output
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line", ["check {data} --wal-dir {wal}", "check --wal-dir {wal} {data}", "utl export --wal-dir {wal} {data} x"]
 )

@@ -143,6 +143,7 @@ async def test_wal_directories_are_paired_with_data_directories_in_order(autojum
         assert f"Check that {tmp_path} is the WAL of {second.data_dir}" in recover(first.wal_dir, tmp_path)
 
 
+@pytest.mark.slow
 async def test_forcing_a_member_through_its_configuration_file(autojump_clock, tmp_path):
     async with cluster_on(tmp_path, 2, Lines()) as cluster:
         await write_witness(cluster)
@@ -157,7 +158,7 @@ async def test_forcing_a_member_through_its_configuration_file(autojump_clock, t
             await member.stop()
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["restore a backup", "trioetcd member replace"])
 async def test_a_directory_that_is_lost_while_the_member_runs(autojump_clock, tmp_path, remedy):
     async with cluster_on(tmp_path, 1 if "backup" in remedy else 3, Lines()) as cluster:
@@ -235,6 +236,7 @@ def test_a_damaged_snapshot_is_replaced_or_accepted(file, tmp_path, damage, reme
     assert "revision 1000000002," in run("check", tmp_path / "data")
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("exists", [False, True], ids=["new", "empty"])
 def test_restoring_to_another_directory(file, tmp_path, exists):
     assert "to a new or empty directory" in run("utl", "snapshot", "restore", file, "--data-dir", tmp_path)

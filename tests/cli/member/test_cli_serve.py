@@ -261,7 +261,7 @@ def test_help_lists_supported_flags_and_hides_unsupported_flags(invoke: Any) -> 
     assert "--discovery-proxy" not in result.output
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["version"], ["--version"], ["serve", "--version"]])
 def test_the_version_output_includes_the_compatible_etcd_version(arguments: list[str]) -> None:
     result = CliRunner().invoke(main, arguments)

@@ -23,6 +23,7 @@ print(Path("/proc/self/status").read_text())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="locking pages on first use is a feature of Linux")
 def test_mlock_either_succeeds_or_fails_with_a_ulimit_hint() -> None:
     said = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True).stdout

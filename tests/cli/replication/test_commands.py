@@ -61,7 +61,7 @@ def test_promote_succeeds_with_the_flags_that_its_usage_error_names(
         assert client.get_value("k") == b"v"
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "flag"), [("SOURCE --fence-source", "--bump-revision=5"), ("--force", "--max-pause=5s")]
 )

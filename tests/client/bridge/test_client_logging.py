@@ -399,6 +399,7 @@ def test_closing_a_client_does_not_wait_for_the_records_of_another(etcd, name):
         may_emit.set()
 
 
+@pytest.mark.slow
 def test_a_simulation_does_not_wait_for_the_records_of_a_real_client():
     may_emit, logger = threading.Event(), logging.Logger("earlier client")  # noqa: LOG001 # private to this test
     logger.addFilter(lambda _: may_emit.wait(PATIENCE_SECONDS))

@@ -64,7 +64,7 @@ async def test_losing_a_lease_cancels_the_code_inside_the_lease_context(autojump
         assert trio.current_time() - revoked_at[0] <= 2.1
 
 
-@pytest.mark.slow(unless={"transport": "grpc"})
+@pytest.mark.slow
 async def test_a_partitioned_client_raises_a_lease_lost_error_before_the_lease_expires(
     autojump_clock: MockClock,
 ) -> None:
@@ -215,7 +215,7 @@ async def test_cancelling_the_scope_around_a_client_still_revokes_the_leases_of_
         assert (await cluster.client.leases()).leases == []
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 async def test_low_level_lease_calls_and_member_list_work(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client

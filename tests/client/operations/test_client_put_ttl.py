@@ -74,6 +74,7 @@ async def test_a_program_may_revoke_the_previous_lease_itself(autojump_clock, se
         assert (await lease_count(client), await client.get_value("k")) == (1, b"new")
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("seconds", [0, 0.01, 0.02, 0.03, 1])
 async def test_a_program_may_promptly_attach_a_key_to_the_previous_lease(autojump_clock, seconds):
     async with VirtualEtcd(1, latency=0.01).running() as etcd, etcd.connect() as client:

@@ -57,7 +57,7 @@ class Store:
         return m.RangeResponse(m.ResponseHeader(revision=7), kvs, more=count > len(kvs), count=count)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 async def test_a_large_scan_does_not_make_the_server_count_the_rest_for_each_page(shape: str) -> None:
     store = Store(shape, 150_000)

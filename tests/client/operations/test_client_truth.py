@@ -55,6 +55,7 @@ async def test_nested_responses_follow_the_same_rule(flavor, etcd, transport: st
                 assert [*map(bool, found)] == [exists] * 3
 
 
+@pytest.mark.slow(quick_cases=8)
 @pytest.mark.parametrize(
     "mistake",
     [

@@ -148,7 +148,7 @@ async def test_client_side_locks_and_the_lock_rpc_exclude_each_other(autojump_cl
             assert await line(cluster) == 1
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 async def test_an_election_observer_sees_every_leader_and_proclaimed_value_in_order(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         election = cluster.client.election("e")
@@ -174,6 +174,7 @@ async def test_an_election_observer_sees_every_leader_and_proclaimed_value_in_or
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     ("change", "expected"),
     [(etcd.delete_op("e/1", range_end="e/3"), [b"1", b"3"]), (etcd.put_op("e/1", "no lease"), [b"1", b"2"])],
@@ -209,7 +210,7 @@ async def test_proclaiming_after_the_election_key_is_deleted_raises_a_lease_lost
         assert (await cluster.client.leases()).leases == []
 
 
-@pytest.mark.slow(unless={"transport": "grpc"})
+@pytest.mark.slow
 async def test_an_election_observer_survives_member_failures_and_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []
@@ -281,6 +282,7 @@ async def test_locks_and_elections_ignore_unrelated_keys_under_their_prefix(auto
                 assert (found.key, found.value) == (leadership.key, b"me")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("kind", ["lock", "read_lock"])
 async def test_writing_a_lock_key_without_its_lease_ends_the_lock(autojump_clock: MockClock, kind: str) -> None:
     async def block(client: etcd.Client) -> None:

@@ -33,6 +33,7 @@ def etcd():
         yield server
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("method", ["lock", "read_lock", "write_lock"])
 @for_each_client
 async def test_a_lock_stores_its_host_and_process_or_the_given_owner(flavor, etcd, method):

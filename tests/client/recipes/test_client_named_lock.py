@@ -132,6 +132,7 @@ async def test_an_acquire_that_times_out_leaves_the_object_usable(flavor, etcd):
             assert len((await client.leases()).leases) == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_an_acquired_lock_outlives_its_object_but_not_its_client(flavor, etcd):
     with etcd.connect() as other:

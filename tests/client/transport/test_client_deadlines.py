@@ -167,6 +167,7 @@ async def test_timeouts_in_a_slow_cluster_do_not_keep_a_mirror_reloading(autojum
         assert mirror._loads <= 3
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_first_call", [False, True])
 @pytest.mark.parametrize("kind", [m.LockRequest, m.CampaignRequest])
 async def test_giving_up_a_wait_for_another_client_keeps_the_connection(autojump_clock, kind, is_first_call):

@@ -91,6 +91,7 @@ async def test_a_large_transfer_succeeds_on_a_slow_link(autojump_clock: trio.tes
             await client.put("k", "small")
 
 
+@pytest.mark.slow
 async def test_a_large_write_to_a_frozen_member_still_fails(autojump_clock: trio.testing.MockClock) -> None:
     async with VirtualEtcd(1).running() as cluster, cluster.connect(transport="json") as client:
         await client.get("k")

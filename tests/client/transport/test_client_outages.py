@@ -158,6 +158,7 @@ def test_the_timeout_of_a_transaction_covers_all_attempts(etcd):
         client.within(2.1).transact(always_conflict)  # longer than any one backoff
 
 
+@pytest.mark.slow
 async def test_short_timeouts_on_healthy_members_do_not_lead_back_to_an_isolated_member(autojump_clock):
     async with VirtualEtcd().running() as etcd:
         isolated = (await etcd.leader() + 1) % 3

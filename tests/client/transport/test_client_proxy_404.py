@@ -32,7 +32,7 @@ async def proxied(wire, *, auth=False):
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow(unless={"wire": "auto"})
+@pytest.mark.slow
 @pytest.mark.parametrize("wire", ["auto", "json", "grpc"])
 async def test_work_in_the_background_outlasts_a_missing_route(autojump_clock, wire):
     async def follow():
@@ -66,7 +66,7 @@ async def test_work_in_the_background_outlasts_a_missing_route(autojump_clock, w
         assert (mirror["k"], await direct.get_value("r"), received) == (b"new", b"up", {b"new", b"item"})
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("auth", [False, True])
 @pytest.mark.parametrize("wire", ["auto", "json"])
 async def test_a_wrong_url_fails_every_call_immediately_and_finally(autojump_clock, wire, auth):

@@ -87,7 +87,7 @@ async def test_a_login_at_a_frozen_member_does_not_block_the_renewals_of_a_lease
 # -- frozen members
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @WIRES
 async def test_a_watch_that_is_read_with_short_deadlines_leaves_a_frozen_member(autojump_clock, wire):
     async with VirtualEtcd().running() as etcd:

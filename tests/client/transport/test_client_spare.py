@@ -66,6 +66,7 @@ async def fail_lookup():
     raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fail", [fail_lookup, trio.sleep_forever])
 @pytest.mark.parametrize("fault", ["kill", "partition"])
 async def test_a_lock_outlasts_its_member_during_a_dns_outage(autojump_clock, fail, fault):
@@ -95,6 +96,7 @@ async def test_the_lease_of_another_owner_outlasts_a_member_during_a_dns_outage(
         assert (await client.lease_keep_alive(lease.ID)).TTL == 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_a_client_without_renewals_opens_no_extra_connection(autojump_clock, transport):
     async with client_of_three(transport=transport) as (client, dials):
@@ -190,6 +192,7 @@ async def raise_bug():
     raise ZeroDivisionError
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fail", [fail_lookup, trio.sleep_forever, raise_bug])
 async def test_a_spare_that_cannot_be_opened_is_silent_and_tried_ever_more_rarely(autojump_clock, caplog, fail):
     caplog.set_level(logging.INFO, "trioetcd.client")

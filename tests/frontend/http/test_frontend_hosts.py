@@ -88,6 +88,7 @@ async def test_cors_headers_are_sent_only_to_allowed_origins(autojump_clock: Moc
                 assert b"access-control-allow-origin" not in other.headers
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("flag", ["https://pages", "https://pages,*", "https://Pages:443"])
 @pytest.mark.parametrize("has_gateway", [True, False])
 async def test_only_an_origin_that_is_listed_by_name_may_send_credentials(

@@ -35,6 +35,7 @@ async def sample_a_busy_task() -> Counter[tuple[CodeLocation, ...]]:
     return stacks
 
 
+@pytest.mark.slow
 async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
     before = signal.getsignal(signal.SIGPROF)
     stacks = await sample_a_busy_task()

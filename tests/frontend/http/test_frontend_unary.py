@@ -138,7 +138,7 @@ async def test_a_client_disconnect_cancels_its_call(
 ELEMENTS = b",".join([b'{"a":1}'] * 40_000)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "status"),
     [

@@ -100,7 +100,7 @@ async def test_mutual_peer_tls_accepts_every_certificate_valid_for_client_server
                 assert await rejection(client.secure(ours, host="localhost")) == "", case.name
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "parts"),
     [

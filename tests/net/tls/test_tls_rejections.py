@@ -86,6 +86,7 @@ def test_the_log_of_the_member_has_the_reason_that_the_client_refers_to(authorit
         assert put(found[1]).stdout == "OK\n"
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["auto", "grpc", "json"])
 @pytest.mark.parametrize("reason", ["revoked", "not allowed", "unknown CA"])
 async def test_the_client_library_reports_that_the_server_rejected_the_client_certificate(

@@ -73,6 +73,7 @@ async def test_data_arrives_intact_through_a_small_socket_send_buffer(
     await server.aclose()
 
 
+@pytest.mark.slow
 async def test_send_nowait_stops_when_the_send_buffer_is_full_and_resumes_without_losing_data(
     authority: Authority, connector: SecureConnector
 ) -> None:

@@ -104,7 +104,7 @@ async def test_a_watch_on_an_isolated_member_fails_only_if_it_requires_a_leader(
             assert scope.cancelled_caught
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("asks", [True, False])
 async def test_a_keep_alive_stream_on_an_isolated_member_fails_only_if_it_requires_a_leader(
     autojump_clock: MockClock, asks: bool

@@ -26,6 +26,7 @@ async def ask(cluster: MemoryCluster, member: MemoryMember, path: str) -> tuple[
     return response.status, response.body
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("size", [1, 3])
 async def test_the_first_responses_after_startup_show_a_healthy_cluster(autojump_clock: MockClock, size: int) -> None:
     async with MemoryCluster(size, start=False) as cluster:

@@ -106,7 +106,7 @@ async def operate(size, rtt_ms):
         await cluster.wait_converged()
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("route", "round_trips"), [("leader", 1), ("follower", 2)])
 async def test_a_request_takes_one_round_trip_via_the_leader_and_two_via_a_follower(
     autojump_clock: MockClock, route, round_trips

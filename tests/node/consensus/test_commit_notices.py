@@ -10,6 +10,7 @@ from trioetcd.node.consensus.commit_notices import COMMIT_NOTICE_DELAY_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
 
+@pytest.mark.slow
 async def test_idle_followers_learn_the_new_commit_index_after_a_short_delay(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

@@ -37,6 +37,7 @@ async def test_a_call_that_requires_a_leader_waits_out_a_short_election(autojump
         assert follower.parts.leadership.has_leader
 
 
+@pytest.mark.slow
 async def test_calls_that_require_a_leader_fail_immediately_after_a_long_time_without_a_leader(autojump_clock):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]

@@ -215,7 +215,7 @@ async def test_repeated_reports_of_a_dead_leader_do_not_restart_a_campaign(
     assert min(b - a for a, b in pairwise(campaigns)) >= JITTER_HEARTBEATS[0] * HEARTBEAT_SECONDS
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_an_election_completes_on_slow_disks(autojump_clock: MockClock, seed: int) -> None:
     async with MemoryCluster(3, seed=seed, disk_seconds=0.15) as cluster:

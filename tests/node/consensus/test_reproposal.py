@@ -108,7 +108,7 @@ async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(aut
         assert await version_of(follower, "key") == 1
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("has_later_write", [False, True])
 async def test_a_delayed_forwarded_proposal_is_resent_and_applied_only_once(
     autojump_clock, monkeypatch, has_later_write
@@ -127,6 +127,7 @@ async def test_a_delayed_forwarded_proposal_is_resent_and_applied_only_once(
         assert (await version_of(follower, "key"), leader.parts.leadership.term) == (1, term)
 
 
+@pytest.mark.slow
 async def test_a_duplicate_forwarded_proposal_is_applied_once(autojump_clock, monkeypatch):
     async with settled_cluster() as (_, leader, follower), trio.open_nursery() as nursery:
         withheld = intercept_forwards(monkeypatch, leader, 1)

@@ -121,7 +121,7 @@ async def test_a_leader_with_a_stalled_disk_transfers_leadership(autojump_clock)
         await cluster.wait_converged()
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_stall_of_every_disk_causes_no_election(autojump_clock, size):
     async with MemoryCluster(size) as cluster:
@@ -140,7 +140,7 @@ async def test_a_stall_of_every_disk_causes_no_election(autojump_clock, size):
         assert (await put(leader)).header.raft_term == term
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("removed", ["leader", "follower"])
 async def test_an_acknowledged_membership_change_survives_a_power_loss(autojump_clock, removed):
     async with MemoryCluster(2) as cluster:
@@ -157,7 +157,7 @@ async def test_an_acknowledged_membership_change_survives_a_power_loss(autojump_
         await put(survivor)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "fsync_seconds"), [(1, 2.5), (3, 1.1)])
 async def test_a_candidate_does_not_time_out_during_its_own_fsync(autojump_clock, size, fsync_seconds):
     async with MemoryCluster(size, disk_seconds=fsync_seconds, start=False) as cluster:

@@ -25,6 +25,7 @@ async def start_learner_and_stall_database(cluster, monkeypatch):
     return voter, learner
 
 
+@pytest.mark.slow
 async def test_a_sole_voter_serves_no_stale_read_while_it_lags_in_applying_a_learner_promotion(
     autojump_clock, monkeypatch
 ):
@@ -37,6 +38,7 @@ async def test_a_sole_voter_serves_no_stale_read_while_it_lags_in_applying_a_lea
         assert await voter.client.get_value("key") == b"new"
 
 
+@pytest.mark.slow
 async def test_a_sole_voter_never_reads_an_older_value_than_a_learner_has_returned(autojump_clock, monkeypatch):
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         voter, learner = await start_learner_and_stall_database(cluster, monkeypatch)

@@ -98,6 +98,7 @@ async def test_a_full_write_buffer_pauses_the_applier_while_serializable_reads_c
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_small_deletions_behind_a_large_one_pause_the_applier_too(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +122,7 @@ async def test_small_deletions_behind_a_large_one_pause_the_applier_too(
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits_for", ["one part", "the whole deletion"])
 async def test_a_pause_behind_a_large_deletion_costs_no_leader_and_no_lease(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, waits_for: str

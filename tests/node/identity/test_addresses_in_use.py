@@ -95,6 +95,7 @@ async def test_empty_founders_meet_a_member_that_knows_them_by_other_urls(autoju
         assert [LOST in str(failure_of(one)) for one in empty] == [True] * 2
 
 
+@pytest.mark.slow
 async def test_a_starting_member_meets_a_peer_whose_first_url_is_down(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor, former, _ = cluster.members

@@ -64,7 +64,7 @@ async def keep_short_alive(stream, rounds, beside=()):
         assert [(one.ID, one.TTL) for one in await drain(stream, 0.5)] == [(SHORT, 2)]
 
 
-@pytest.mark.slow(unless={"route": "follower"})
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_short_lease_survives_a_stall_of_all_disks_beside_a_checkpointed_one(autojump_clock, route):
     async with checkpointed(route) as (cluster, client):
@@ -196,7 +196,7 @@ async def test_a_stream_with_too_many_blocked_leases_is_not_read(autojump_clock,
             assert sorted(one.ID for one in await drain(stream)) == [*leases]
 
 
-@pytest.mark.slow(unless={"route": "leader"})
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_lease_survives_a_stall_that_keeps_the_leader_from_applying_a_committed_write(autojump_clock, route):
     """The leader's disk stalls a moment before the others, and so before they could elect a successor."""

@@ -64,6 +64,7 @@ async def message_of(call: Callable[[], Awaitable[object]]) -> str:
     return caught.value.message
 
 
+@pytest.mark.slow
 async def test_a_lease_can_be_renewed_through_any_member_and_expires_on_time(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -90,6 +91,7 @@ async def test_a_lease_can_be_renewed_through_any_member_and_expires_on_time(aut
         assert leader.parts.lessor.status().expired == 1
 
 
+@pytest.mark.slow
 async def test_a_leader_change_resets_the_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -216,6 +218,7 @@ async def test_lease_expiries_and_checkpoints_from_an_earlier_term_are_rejected(
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_an_isolated_leader_renews_no_lease(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -232,6 +235,7 @@ async def test_an_isolated_leader_renews_no_lease(autojump_clock: MockClock) -> 
         assert await keep_alive(old, 7) == 60
 
 
+@pytest.mark.slow
 async def test_a_keep_alive_waits_for_the_next_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -273,6 +277,7 @@ async def test_an_expired_lease_cannot_be_renewed(autojump_clock: MockClock) -> 
         assert 7 not in leader.parts.machine.leases
 
 
+@pytest.mark.slow
 async def test_mass_lease_expiry_is_rate_limited_and_does_not_block_puts(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (leader,) = cluster.members

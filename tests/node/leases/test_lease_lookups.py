@@ -92,6 +92,7 @@ async def test_a_batch_omits_only_the_leases_whose_keys_would_delay_it(autojump_
         assert [one and one.keys for one in responses] == [None, keys[2], None, keys[4], [], [], [], []]
 
 
+@pytest.mark.slow
 async def test_an_isolated_leader_refuses_a_batch(autojump_clock):
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

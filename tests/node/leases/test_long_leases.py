@@ -233,6 +233,7 @@ async def test_the_log_counts_the_keys_of_leases_that_really_expired(autojump_cl
     assert [one["leases"] for one in output.entries if one["event"] == "leases expired"] == [[f"{7:016x}: 2 keys"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key_bytes", "entries"), [(10, 1), (500_000, 3)])
 async def test_one_entry_expires_only_a_slice_of_keys(autojump_clock: MockClock, key_bytes, entries) -> None:
     """A member builds the tombstones of an entry's small deletions together, and again if it replays the entry."""

@@ -27,6 +27,7 @@ LOGIN = m.AuthenticateRequest(name="alice", password="apw")
 RENEW = m.LeaseKeepAliveRequest(ID=1)
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_a_call_is_counted_once_with_its_bytes(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path) as world:
@@ -62,6 +63,7 @@ async def test_a_unary_call_over_a_websocket_is_refused_too(autojump_clock, tmp_
         assert (world.writes, world.client("10.0.0.1").refusals) == (1, 1)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_further_connections_are_refused_until_one_closes(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {connections: 2}") as world:
@@ -240,6 +242,7 @@ async def test_a_token_that_arrives_after_the_wait_does_not_hide_a_blocked_user(
         assert await receive() == "etcdserver: invalid auth token"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tokens", ["simple", "jwt"])
 async def test_logins_invalid_tokens_and_deleted_users_count_against_the_address(autojump_clock, tmp_path, tokens):
     (tmp_path / "key").write_bytes(bytes(range(33, 97)))
@@ -267,6 +270,7 @@ async def test_calls_count_against_the_address_once_auth_is_disabled(autojump_cl
         assert [await caller.call(m.AuthDisableRequest()), await caller.put()] == ["", REFUSED]
 
 
+@pytest.mark.slow
 async def test_the_default_spares_root_logins_peers_and_health_checks(autojump_clock, tmp_path):
     async with limited(tmp_path, "default: {blocked: true}", size=3) as world:
         await set_up(world.member)
@@ -348,7 +352,7 @@ async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(aut
         assert (blocked.refusals - revocations < 20, revocations < 60) == (True, True)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clock, tmp_path, transport):
     async with (
@@ -376,6 +380,7 @@ async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clo
         assert world.client("10.0.0.1").refusals == 0
 
 
+@pytest.mark.slow
 async def test_reconnecting_keeps_the_allowance_and_the_table_stays_bounded(autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr(clients_module, "DISCONNECTED_MAX", 5)
     async with limited(tmp_path, "default: {calls-per-second: 0.01}") as world:

@@ -39,7 +39,7 @@ async def test_blocking_a_user_ends_its_streams_and_spares_the_others(autojump_c
                 await drain(again, 60)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_watches_that_resume_together_outlast_a_rate_limit(autojump_clock, tmp_path, transport):
     async with (

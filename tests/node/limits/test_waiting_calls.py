@@ -296,7 +296,7 @@ async def test_watchers_that_wait_together_do_not_exceed_the_limit_on_watchers(a
         assert sorted([await receive() for receive in streams]) == ["", REFUSED]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 async def test_waiting_calls_are_bounded_for_each_client_and_for_the_member(
     autojump_clock, tmp_path, monkeypatch, protocol

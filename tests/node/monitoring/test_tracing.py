@@ -73,6 +73,7 @@ async def over_websocket(stream: trio.abc.Stream) -> None:
         await socket.aclose()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("keep_alive", [over_grpc, over_json, over_json_once, over_websocket])
 async def test_the_span_of_a_streaming_call_is_a_child_of_the_client_span(
     autojump_clock: MockClock, batches: list[list[Span]], keep_alive

@@ -71,6 +71,7 @@ async def test_a_new_member_catches_up_from_a_snapshot(autojump_clock: MockClock
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_member_connects_to_a_peer_that_it_knows_only_from_a_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind(strict_reconfig_check=False) as (cluster, behind):
         leader = await cluster.wait_leader()

@@ -177,6 +177,7 @@ async def test_a_directory_with_the_name_and_address_of_another_member_is_refuse
         await write(second)
 
 
+@pytest.mark.slow
 async def test_a_rename_works_and_is_logged(autojump_clock, logs):
     async with logs.cluster() as cluster:
         member = cluster.members[0]

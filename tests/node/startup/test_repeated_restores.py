@@ -88,6 +88,7 @@ async def test_a_member_that_starts_late_still_raises_the_revision(autojump_cloc
         assert await put(early[0]) == 2 + 2 * GAP
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("kept", "oldest"), [(2, 21 + GAP), (3, 20 + GAP), (4, 20), (10, 14), (1000, 1)])
 async def test_a_compaction_at_the_current_revision_minus_a_number_keeps_that_many(
     autojump_clock, tmp_path, kept, oldest

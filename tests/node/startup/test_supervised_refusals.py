@@ -18,6 +18,7 @@ def says_to_stop(member):
     return as_lines(message_of(failure_of(member)))[-1].startswith(STEP)
 
 
+@pytest.mark.slow
 async def test_former_members_of_a_forced_one(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)

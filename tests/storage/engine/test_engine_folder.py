@@ -196,6 +196,7 @@ def test_a_symlink_that_an_earlier_release_renamed_is_discarded(folder: LevelEng
     assert [path.name for path in tmp_path.iterdir()] == ["disk"]
 
 
+@pytest.mark.slow
 def test_a_file_by_file_snapshot_installation_completes_after_a_crash_at_any_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -86,6 +86,7 @@ def test_single_keys_regain_the_space_of_a_list() -> None:
     assert [cache.misses_of_keys(keys) for _ in range(2)] == [1_900, 0]
 
 
+@pytest.mark.slow
 def test_lists_and_single_keys_together_stay_within_the_limit() -> None:
     random = Random(1)
     tracemalloc.start()

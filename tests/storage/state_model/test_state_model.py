@@ -15,6 +15,7 @@ def test_the_state_machine_matches_its_model():
     assert [state for state in states if not reached[state]] == []
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("seed", range(20, 28))
 def test_a_quick_sample_of_other_seeds_matches_the_model(seed):
     assert run_seed(seed)

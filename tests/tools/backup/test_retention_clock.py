@@ -66,6 +66,7 @@ async def test_a_backup_that_always_pauses_for_long_keeps_a_bounded_number_of_ge
     assert archive.numbers() == [6, 7, 8, 9, 10, 11, 12]
 
 
+@pytest.mark.slow
 async def test_generations_keep_expiring_while_no_snapshot_fits_on_the_disk(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:

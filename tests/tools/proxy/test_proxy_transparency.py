@@ -176,6 +176,7 @@ async def test_progress_notifications_reach_idle_watches_that_requested_them(aut
             assert sorted(response.watch_id for response in await drain(stream)) == notified
 
 
+@pytest.mark.slow
 async def test_the_watch_progress_revision_never_decreases_after_failover_to_a_lagging_member(
     autojump_clock: MockClock,
 ) -> None:
@@ -345,7 +346,7 @@ async def test_a_progress_response_that_overtakes_events_does_not_discard_them(
         assert values(await drain(stream)) == [b"1"]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", [m.RangeRequest(key=b"a"), m.PutRequest(key=b"a")], ids=["read", "write"])
 async def test_a_missing_leader_is_reported_while_the_other_members_are_down(
     autojump_clock: MockClock, request_: object
@@ -374,7 +375,7 @@ async def test_a_watch_that_outlasted_an_outage_still_leaves_a_partitioned_membe
         assert values(await drain(stream)) == [b"1"]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 async def test_keep_alives_leave_a_frozen_member(autojump_clock: MockClock, count: int) -> None:
     async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
@@ -447,6 +448,7 @@ async def test_a_keep_alive_outlasts_a_repeat_that_cannot_connect(autojump_clock
         cluster.network.resume(member.name)
 
 
+@pytest.mark.slow
 async def test_a_keep_alive_outlasts_a_repeat_that_a_learner_refuses(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         member = await cluster.wait_leader()
@@ -482,6 +484,7 @@ async def test_a_keep_alive_times_out_at_a_member_that_responds_only_to_pings(
             assert not held
 
 
+@pytest.mark.slow
 async def test_keep_alives_do_not_time_out_while_responses_arrive(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.25, receive_bytes=10) as proxy:
         member, leases = await cluster.wait_leader(), range(1, 33)

@@ -108,6 +108,7 @@ async def test_all_members_abandon_a_resync_that_any_of_them_cannot_build(
     assert not (await read_status(behind.standby_client)).error
 
 
+@pytest.mark.slow
 async def test_a_standby_can_be_promoted_with_its_old_data_after_an_abandoned_resync(
     autojump_clock: MockClock, behind: Pair
 ) -> None:

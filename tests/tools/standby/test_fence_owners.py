@@ -129,6 +129,7 @@ async def test_a_forced_copy_leaves_a_later_fence_of_its_original(autojump_clock
         assert await writable(pair) == ["standby"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_corrupt", [False, True])
 async def test_unfence_fails_while_another_alarm_stops_the_source(
     autojump_clock: MockClock, pair: Pair, is_corrupt: bool

@@ -167,6 +167,7 @@ async def test_forced_promotion_is_refused_while_a_running_member_cannot_list_th
         await pair.standby_client.put("k", "v")
 
 
+@pytest.mark.slow
 async def test_a_standby_over_its_quota_is_not_promoted(autojump_clock: MockClock, tmp_path: Path) -> None:
     async with open_pair(tmp_path, standby_settings={"quota_backend_bytes": 100_000}) as pair:
         async with pair.following():
@@ -246,6 +247,7 @@ async def test_forced_promotion_recognizes_an_endpoint_that_only_the_replicator_
         await pair.standby_client.put("k", "v")
 
 
+@pytest.mark.slow
 async def test_forced_promotion_is_refused_while_changes_arrive_by_another_route(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

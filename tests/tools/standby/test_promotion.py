@@ -53,7 +53,7 @@ async def test_all_changes_committed_before_the_source_is_fenced_reach_the_stand
         await unfence(**pair.arguments)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("switch", [None, trio.lowlevel.checkpoint], ids=["no switch", "a client is not switched"])
 async def test_a_lock_on_the_source_is_lost_before_the_standby_gives_it_away(autojump_clock, pair, switch) -> None:
     holders = []
@@ -295,7 +295,7 @@ async def test_promotion_succeeds_if_the_response_to_enabling_standby_writes_is_
     assert await writable(pair) == ["standby"]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("winner", ["source", "standby"])
 async def test_the_source_stays_fenced_if_the_promotion_outcome_is_unknown(
     autojump_clock: MockClock, pair: Pair, winner: str
@@ -356,6 +356,7 @@ async def test_promotion_fails_if_the_fence_alarm_is_disarmed_right_after_being_
     assert await writable(pair) == ["source"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_rearmed", [False, True])
 async def test_promotion_fails_if_the_fence_alarm_is_disarmed_while_the_switch_script_runs(
     autojump_clock: MockClock, pair: Pair, is_rearmed: bool
@@ -389,6 +390,7 @@ async def test_unfencing_is_reported_as_failed_if_the_source_endpoint_now_routes
         await pair.promote(source=gateway, switch=trio.sleep_forever, pause_seconds_max=1)
 
 
+@pytest.mark.slow
 async def test_rollback_unfences_the_source_even_if_the_fence_request_was_delayed(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -446,6 +448,7 @@ async def test_promotion_is_refused_if_fencing_would_disable_permission_checks_o
     assert await writable(pair) == ["source" if is_refused else "standby"]
 
 
+@pytest.mark.slow
 async def test_promotion_with_allow_unsafe_fence_does_not_copy_auth_changes_made_after_fencing(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

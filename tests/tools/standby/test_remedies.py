@@ -148,7 +148,7 @@ async def test_omitting_the_endpoints_forces_a_promotion_although_the_source_may
         assert await pair.standby_client.get_value("first") == b"1"
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_standby_that_rejects_the_new_password_is_updated_with_both_passwords(
     autojump_clock: MockClock, pair: Pair, is_compacted: bool
@@ -165,7 +165,7 @@ async def test_a_standby_that_rejects_the_new_password_is_updated_with_both_pass
         assert (await renewed.get("later", serializable=True)).kvs[0].value == b"1"
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["--trust-source", "--discard-local-data"])
 async def test_a_key_that_changes_just_before_the_download_needs_either_confirmation(
     autojump_clock: MockClock, pair: Pair, remedy: str
@@ -185,7 +185,7 @@ async def test_a_key_that_changes_just_before_the_download_needs_either_confirma
             pass
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["diverged standby", "fenced former source"])
 async def test_a_snapshot_that_is_saved_before_discarding_restores_the_discarded_data(
     autojump_clock: MockClock, pair: Pair, tmp_path: Path, state: str
@@ -225,7 +225,7 @@ async def test_a_standby_is_discarded_in_favor_of_an_unrelated_source(autojump_c
             await client.put("k", "v")
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["trioetcd compaction 3", "trioetcd standby init"])
 async def test_a_former_source_with_its_own_users_is_discarded_in_either_way(
     autojump_clock: MockClock, pair: Pair, remedy: str

@@ -135,7 +135,7 @@ def random_case(random: Random, folder: Path) -> tuple[AuthState, dict, Accounts
     return state, file, Accounts(parsed.roles, {name: frozenset(user.roles) for name, user in parsed.users.items()})
 
 
-@pytest.mark.slow(unless={"first_seed": 0})
+@pytest.mark.slow
 @pytest.mark.parametrize("first_seed", range(0, 1000, 100))
 def test_every_step_of_a_plan_is_safe(tmp_path, first_seed):
     """Without a cluster, this covers many more states. A hash is the password itself here."""
@@ -160,6 +160,7 @@ def test_every_step_of_a_plan_is_safe(tmp_path, first_seed):
         assert plan(accounts_of(state), new, {}, None) == [], seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changed", ["permissions", "memberships"])
 def test_a_change_of_one_kind_interrupts_no_access_that_both_states_give(tmp_path, changed):
     checked = 0

@@ -47,6 +47,7 @@ async def test_an_encrypted_backup_is_readable_only_with_the_matching_private_ke
         assert "is encrypted: pass the private key with --identity" in output
 
 
+@pytest.mark.slow
 async def test_the_age_of_a_backup_can_be_checked_without_the_private_key(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,6 +89,7 @@ async def test_verify_and_restore_fail_on_a_truncated_file_and_report_its_path(
         assert f"{path} is damaged" in output
 
 
+@pytest.mark.slow
 async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_writes_plaintext(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -105,6 +107,7 @@ async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_
     assert archive.numbers() == [1]
 
 
+@pytest.mark.slow
 async def test_restore_requires_the_generation_flag_if_the_source_was_rolled_back_between_backup_runs(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
@@ -116,6 +119,7 @@ async def test_restore_requires_the_generation_flag_if_the_source_was_rolled_bac
     assert "choose one with --generation" in archive.restore(code=1)
 
 
+@pytest.mark.slow
 async def test_pruning_works_without_the_private_key_and_keeps_the_last_intact_snapshot(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
