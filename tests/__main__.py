@@ -35,7 +35,7 @@ RUNNERS = {
     "soak": ("tests.process.soak", "real members under a varied load for 30 minutes"),
     "leases": ("tests.process.many_leases", "10,000 leases on distant real members; needs two idle cores"),
     "memory": ("tests.memory", "real members whose data would exceed their memory; needs a writable cgroup v1"),
-    "kubelet": ("tests.kubelet", "the image and the manifests; needs root, cgroup v1, debootstrap and micromamba"),
+    "kubelet": ("tests.kubelet", "the image and the manifests; needs root, cgroup v1, debootstrap, micromamba, Go"),
     "fuzz": ("tests.fuzz", "one parser; needs atheris"),
     "release": ("tests.release", "all of the above, resumable, with one summary"),
     "costs": ("tests.costs", "lists the tests that take the most time"),
