@@ -30,7 +30,7 @@ print(full_collections_during(leak=False) > 0, full_collections_during(leak=True
 """
 
 
-@pytest.mark.slow(unless={"live_objects": 0})
+@pytest.mark.slow
 @pytest.mark.skipif(not gc.get_threshold()[2], reason="this Python collects incrementally")
 @pytest.mark.parametrize(("live_objects", "expected"), [(0, "True True"), (600_000, "False True")])
 def test_full_gc_of_a_large_heap_is_deferred_until_the_heap_grows(live_objects: int, expected: str) -> None:

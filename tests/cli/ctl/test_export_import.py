@@ -74,6 +74,7 @@ async def test_a_lease_that_expires_during_a_long_import_is_granted_again(autoju
         assert (await cluster.client.get("149")).count == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("max_txn_ops", [1, 4, 128])
 async def test_only_missing_keeps_a_key_that_is_created_just_before_its_transaction(
     autojump_clock: MockClock, capsys: pytest.CaptureFixture[str], max_txn_ops: int

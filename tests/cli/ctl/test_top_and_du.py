@@ -99,6 +99,7 @@ def test_top_shows_the_release_of_each_member() -> None:
     assert (head.split()[-1], row.split()[-1]) == ("RELEASE", __version__)
 
 
+@pytest.mark.slow
 def test_top_shows_the_fuller_of_the_two_quotas(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MemoryQuota, "reported_bytes", 1000)
     monkeypatch.setattr(MemoryQuota, "charged_bytes", lambda _: 990)

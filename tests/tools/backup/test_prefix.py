@@ -190,7 +190,7 @@ async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock
         assert sorted(values) == [b"changed after the plan", *[b"v" * 100] * 39]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_expiring", [False, True])
 async def test_short_leases_outlast_their_batch_on_a_slow_link(
     autojump_clock: MockClock, pair: Pair, monkeypatch: pytest.MonkeyPatch, is_expiring: bool
