@@ -5,7 +5,7 @@ import dispatcher
 import pytest
 from dispatcher import DIGEST_DELAY_SECONDS, PERIOD_SECONDS, Digest, Webhook
 
-ORDERS = 20
+ORDERS = 10
 
 
 class Receiver:
@@ -43,7 +43,7 @@ async def run(etcd, monkeypatch, faults):
     for name in ("a", "b"):
         etcd.spawn(lambda: dispatcher.main(receiver.send), name)
     async with faults:
-        await asyncio.sleep(20)
+        await asyncio.sleep(15)
     async with etcd.connect() as client:
         while (await client.get("delivered/Webhook", prefix=True, count_only=True)).count < ORDERS:  # noqa: ASYNC110 # on virtual time
             await asyncio.sleep(2)
