@@ -111,6 +111,24 @@ def test_gather_looks_up_the_class_of_its_future_for_each_call(monkeypatch) -> N
     assert asyncio.run(gather()) is own
 
 
+def test_a_cancelled_shield_reports_errors_only_through_a_replaceable_function(monkeypatch) -> None:
+    """Used by `testing/aio/program.py`."""
+
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: reports.append(context))
+        asyncio.shield(inner := loop.create_future()).cancel()
+        await asyncio.sleep(0)
+        inner.set_exception(KeyError())
+        await asyncio.sleep(0)
+        assert isinstance(inner.exception(), KeyError)
+
+    reports: list[object] = []
+    monkeypatch.setattr(asyncio.tasks, "_log_on_exception", lambda _: None, raising=False)
+    asyncio.run(main())
+    assert not reports
+
+
 def test_logging_passes_each_filtered_record_to_call_handlers(monkeypatch) -> None:
     """Used by `testing/recent_logs.py`."""
     messages = []
