@@ -6,6 +6,7 @@ import json
 import resource
 import shlex
 import shutil
+from pathlib import Path
 
 from tests.harness.servers import REPOSITORY
 from tests.kubelet.downloads import Downloads
@@ -18,6 +19,7 @@ IMAGE = f"docker.io/library/trioetcd:{__version__}"
 PAUSE_IMAGE = "localhost/pause:1"
 
 BASE_IMAGE = "docker.io/library/python:3.14-slim"
+_CA_FILE = "etc/ssl/certs/ca-certificates.crt"
 _DOCKER = '#!/bin/sh\nif [ "$1" = compose ]; then shift; exec docker-compose "$@"; fi\nexec podman "$@"\n'
 _PODMAN = """
 [containers]
@@ -47,8 +49,10 @@ def build_images(node: Node, downloads: Downloads) -> None:
     node.path("/usr/local/bin/docker").chmod(0o755)
     shutil.copytree(downloads.wheels, node.path("/var/lib/extra/wheels"))
     node.write("/var/lib/extra/etc/pip.conf", "[global]\nno-index = true\nfind-links = /wheels\n")
+    # The real base has CA certificates, without which the S3 client cannot be created, even for plain HTTP.
+    node.write(f"/var/lib/extra/{_CA_FILE}", Path("/", _CA_FILE).read_text())
     node.run(f"""
-        tar -c -C /opt/base . -C /var/lib/extra wheels etc/pip.conf |
+        tar -c -C /opt/base . -C /var/lib/extra wheels etc/pip.conf {_CA_FILE} |
           podman import --quiet --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - {BASE_IMAGE}
         tar -c -C /usr/bin catatonit | podman import --quiet --change 'ENTRYPOINT ["/catatonit", "-P"]' - {PAUSE_IMAGE}
     """)
