@@ -17,9 +17,11 @@ import pytest
 import trio
 
 from tests.client.flavors import FLAVORS
+from tests.compatibility.frozen.archive import HOLDERS, thaw
 from tests.embed.flavors import EMBED
-from tests.harness.releases import extract_earlier_version
+from tests.harness.releases import PREVIOUS, extract_earlier_version
 from tests.harness.servers import free_ports
+from tests.process.stored_data import embedding
 from trioetcd.client import Unavailable
 from trioetcd.config.layout import Layout
 from trioetcd.embed import embed, member
@@ -313,46 +315,30 @@ async def test_a_run_that_ends_before_it_serves_keeps_the_deadlines(tmp_path, wa
     assert await time_left(tmp_path) == 50
 
 
-async def run_in_2_0_0(tmp_path, statement, *, now):
-    program = (
-        f"import time; time.time = lambda: {now}\n"
-        "from trioetcd.embed.blocking import embed\n"
-        f"with embed('../data') as client: {statement}"
-    )
-    tree = extract_earlier_version(tmp_path / "old", "2.0.0")
-    await trio.run_process([sys.executable, "-c", program], cwd=tree, stdin=subprocess.DEVNULL)
+@pytest.mark.slow
+@pytest.mark.parametrize("release", HOLDERS["embedded_deadline"])
+async def test_the_deadlines_that_an_earlier_release_saved_count(tmp_path, wall, release):
+    wall.now = thaw(release, "embedded_deadline", tmp_path).expected + 600
+    assert await time_left(tmp_path) == 50
 
 
 @pytest.mark.slow
-async def test_the_deadlines_that_2_0_0_saved_count(tmp_path, wall):
-    await run_in_2_0_0(tmp_path, f"client.put('token', '', ttl={HOUR})", now=wall.now)
-    wall.now += 600
-    assert await time_left(tmp_path / "data") == 50
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("run", "minutes"), [(embed, 58), (crashing, 60)])
-async def test_rolling_back_to_2_0_0_honors_a_renewal(tmp_path, wall, monkeypatch, run, minutes):
+@pytest.mark.parametrize(("run", "minutes"), [(embed, 58), (crashing, 59)])  # a crash leaves the renewal's margin
+async def test_rolling_back_honors_a_renewal(tmp_path, wall, monkeypatch, run, minutes):
     monkeypatch.setattr(stopped_time, "_CLOCK_SECONDS", HOUR)  # so that the renewal is appended
     await put_token(tmp_path / "data")
     async with run(tmp_path / "data") as client:
         wall.now += HOUR - 60
         await client.lease_keep_alive((await client.get("token")).kvs[0].lease)
     left = "client.lease_time_to_live(client.get('token').kvs[0].lease).TTL"
-    await run_in_2_0_0(tmp_path, f"assert round({left} / 60) == {minutes}", now=wall.now + 120)
+    command = [*embedding(f"assert round({left} / 60) == {minutes}", now=wall.now + 120), tmp_path / "data"]
+    await trio.run_process(command, cwd=extract_earlier_version(tmp_path / "old", PREVIOUS), stdin=subprocess.DEVNULL)
 
 
 @pytest.mark.slow
 async def test_a_renewal_by_1_6_0_is_honored(tmp_path, wall):
-    await put_token(tmp_path / "data")
-    program = (
-        "from trioetcd.embed.blocking import embed\n"
-        "with embed('../data') as client: client.lease_keep_alive(client.get('token').kvs[0].lease)"
-    )
-    tree = extract_earlier_version(tmp_path / "old", "1.6.0")
-    await trio.run_process([sys.executable, "-c", program], cwd=tree, stdin=subprocess.DEVNULL)
-    wall.now += HOUR + 60
-    assert await time_left(tmp_path / "data") == 60
+    wall.now = thaw("1.6.0", "embedded_renewal", tmp_path).expected + HOUR + 60
+    assert await time_left(tmp_path) == 60
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from itertools import count
 
 from tests.harness.calls import call, status, wait_for
-from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.releases import PREVIOUS, earlier_command, extract_earlier_version
 from tests.harness.servers import Server, running, trioetcd_command
 from tests.memory.filling import (
     JOBS,
@@ -25,7 +25,6 @@ from tests.memory.filling import (
 )
 from tests.memory.members import equal_members
 
-_RELEASE_WITHOUT_QUOTA = "1.6.0"
 CLI = (sys.executable, "-m", "trioetcd")
 _HOST = """
 import signal, sys
@@ -66,12 +65,12 @@ def _no_limit() -> None:
 def _above_quota() -> None:
     with equal_members(1, 256 << 20) as members:
         (member,) = members
-        release = extract_earlier_version(member.directory / "release", _RELEASE_WITHOUT_QUOTA)
+        release = extract_earlier_version(member.directory / "release", PREVIOUS)
         member.use_program(earlier_command(release))
-        limiting, member.wrapper = member.wrapper, []  # nothing keeps that release from being killed at this size
+        limiting, member.wrapper = member.wrapper, []  # without a limit, it has no quota
         with running(member):
             written = write(member, puts(b"jobs/", range(770_000)))
-            report(f"{_RELEASE_WITHOUT_QUOTA} took {written:,} keys", members)
+            report(f"{PREVIOUS} took {written:,} keys", members)
         member.use_program(trioetcd_command())
         member.wrapper = limiting
         with running(member):

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.compatibility.frozen.archive import thaw
+from tests.compatibility.frozen.members import contents, portable
 from tests.harness.servers import Server, cluster_of, lone_member, running, trioetcd_command
 from tests.harness.tiers import Unavailable, require
 from tests.kubelet.manual import blocks
@@ -73,13 +74,12 @@ def test_a_volume_with_a_member_of_an_etcd_cluster_is_refused(tmp_path: Path) ->
 
 
 def test_data_that_an_earlier_image_wrote_beside_a_mount_is_used_until_it_is_moved(tmp_path: Path) -> None:
-    earlier = earlier_command(extract_earlier_version(tmp_path / "tree", "1.0.0"))
-    member = in_container(lone_member("trioetcd", tmp_path), earlier)
-    (tmp_path / "etcd/m1.etcd").mkdir()
-    with running(member):
-        put(member, "old", "1")
+    expected = thaw("1.0.0", "member", tmp_path).expected["contents"]
+    (member,) = portable(tmp_path)
+    member.data_dir.rename(tmp_path / "trioetcd")
+    (tmp_path / "etcd/m1.etcd").mkdir(parents=True)
     with running(in_container(member, trioetcd_command())):
-        assert everything(member)[1].keys() == {"old"}
+        assert contents(member) == expected
     assert "is used instead of the mount at /var/lib/etcd" in member.log_path.read_text()
     assert list((tmp_path / "etcd/m1.etcd").iterdir()) == []
 
@@ -91,7 +91,7 @@ def test_data_that_an_earlier_image_wrote_beside_a_mount_is_used_until_it_is_mov
     assert (tmp_path / "etcd/m1.etcd/member.old/snap/db").exists()
     member.log_path.unlink()
     with running(in_container(member, trioetcd_command())):
-        assert everything(member)[1].keys() == {"old"}
+        assert contents(member) == expected
     assert "is used instead" not in member.log_path.read_text()
 
 

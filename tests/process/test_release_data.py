@@ -2,67 +2,99 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
-from tests.harness.releases import PREVIOUS, RELEASES, earlier_command, extract_earlier_version
-from tests.harness.servers import cluster_of, lone_member, running, trioetcd_command
-from tests.process.client import ALL_KEYS, b64, call, put
-from tests.process.operating import run, state_hash
+from tests.compatibility.frozen.archive import HOLDERS, thaw
+from tests.compatibility.frozen.members import LAGGING_FLAGS, contents, directory_flags, portable
+from tests.harness.releases import PREVIOUS, releases_since
+from tests.harness.servers import lone_member, running, trioetcd_command
+from tests.memory.filling import under
+from tests.process.client import call, everything, put
+from tests.process.operating import history, run, state_hash
 from tests.process.progress import wait_until
+from tests.process.stored_data import call_v2, v2_directory
+from tests.process.upgrading import start_as
+from trioetcd.storage.engine import LevelEngine
+from trioetcd.storage.engine.leveldb_files import CURRENT, TALLIED
+from trioetcd.storage.large_deletions import read_mark
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-LEASE = {"ID": 7}
 
-
-def fill(server):
-    call(server, "/v3/lease/grant", {**LEASE, "TTL": 3600})
-    call(server, "/v3/kv/put", {"key": b64("leased"), "value": b64("v"), "lease": LEASE["ID"]})
-    call(server, "/v3/auth/role/add", {"name": "reader"})
-    call(server, "/v3/auth/role/grant", {"name": "reader", "perm": {"key": b64("a"), "range_end": b64("b")}})
-    call(server, "/v3/auth/user/add", {"name": "ada", "options": {"no_password": True}})
-    call(server, "/v3/auth/user/grant", {"user": "ada", "role": "reader"})
-    for number in range(40):
-        put(server, f"key{number % 25}", str(number) * 1000)
-    call(server, "/v3/kv/compaction", {"revision": 10})
-    call(server, "/v3/kv/deleterange", {"key": b64("key1"), "range_end": b64("key2")})
-
-
-def contents(server):
-    """Return the current and past keys, the lease and the accounts."""
-    lease = call(server, "/v3/lease/timetolive", {**LEASE, "keys": True})
-    return (
-        [call(server, "/v3/kv/range", {**ALL_KEYS, "revision": revision})["kvs"] for revision in (0, 10, 30)],
-        (lease["grantedTTL"], lease["keys"]),
-        call(server, "/v3/auth/user/get", {"name": "ada"})["roles"],
-        call(server, "/v3/auth/role/get", {"role": "reader"})["perm"],
-    )
-
-
-@pytest.mark.long(when=lambda release, count: (release, count) not in {("0.1.0", 1), (PREVIOUS, 3)})
-@pytest.mark.parametrize("count", [1, 3])
-@pytest.mark.parametrize("release", RELEASES)
-def test_killed_members_and_their_snapshot_keep_all_data_in_an_upgrade(tmp_path, release, count):
-    earlier = earlier_command(extract_earlier_version(tmp_path / "earlier", release))
-    servers, snapshot = cluster_of("trioetcd", tmp_path, count=count, extra=["--snapshot-count=20"]), tmp_path / "saved"
-    for server in servers:
-        server.use_program(earlier)
-    with running(*servers):
-        fill(servers[0])
-        expected = contents(servers[0])
-        run("snapshot", "save", snapshot, f"--endpoints={servers[0].client_url}")  # the member writes its content
-        for server in servers:
-            server.kill()
-        for server in servers:
-            server.use_program(trioetcd_command())
-            server.spawn()
-        for server in servers:
-            server.wait_ready()
-        assert [contents(server) for server in servers] == [expected] * count
-        wait_until("equal hashes", lambda: len({state_hash(server) for server in servers}) == 1)
-
-    restored = lone_member("trioetcd", tmp_path / "restored")
-    flags = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
-    run("utl", "snapshot", "restore", snapshot, *(one for one in restored.command if one.partition("=")[0] in flags))
+def assert_snapshot_restores(folder, expected):
+    restored = lone_member("trioetcd", folder / "restored")
+    run("utl", "snapshot", "restore", folder / "saved", *directory_flags(restored))
     with running(restored):
-        assert contents(restored) == expected
+        assert contents(restored) == expected["contents"]
+
+
+@pytest.mark.long(when=lambda release: release not in {"0.1.0", "2.0.0"})
+@pytest.mark.parametrize("release", HOLDERS["member"])
+def test_a_killed_member_and_its_snapshot_keep_all_data_in_an_upgrade(tmp_path, release):
+    expected = thaw(release, "member", tmp_path).expected
+    (server,) = portable(tmp_path, extra=["--snapshot-count=20"])
+    if release in releases_since("2.0.0"):  # so its count of records is checked, and not rebuilt
+        database = server.data_dir / "member/db"
+        assert (database / TALLIED).read_bytes() == (database / CURRENT).read_bytes()
+    with running(server):
+        assert (contents(server), everything(server)[0]) == (expected["contents"], expected["revision"])
+    assert_snapshot_restores(tmp_path, expected)
+
+
+@pytest.mark.long(when=lambda release: release not in {"0.1.0", PREVIOUS})
+@pytest.mark.parametrize("release", HOLDERS["cluster"])
+def test_a_stopped_cluster_of_any_release_is_upgraded_at_once(tmp_path, release):
+    """One member lags, and catches up from the segments that the earlier release wrote."""
+    expected = thaw(release, "cluster", tmp_path).expected
+    behind, *others = servers = portable(tmp_path, count=3, extra=LAGGING_FLAGS)
+    with running(*others):
+        try:
+            start_as(behind, trioetcd_command())
+            assert [contents(one) for one in servers] == [expected["contents"]] * 3
+            assert [everything(one)[0] for one in servers] == [expected["revision"]] * 3
+            wait_until("an identity", lambda: all(history(one).origin for one in servers))
+            wait_until("equal hashes", lambda: len({state_hash(one) for one in servers}) == 1)
+            assert len(everything(behind)[1]) == 79
+        finally:
+            behind.kill()
+    assert '"applied snapshot"' not in behind.log_path.read_text()
+    assert any("sending entries from the WAL" in server.log_path.read_text() for server in others)
+    assert_snapshot_restores(tmp_path, expected)
+
+
+@pytest.mark.long(when=lambda release: release != "1.1.0")
+@pytest.mark.parametrize("release", HOLDERS["v2_directory"])
+def test_a_renewed_v2_directory_survives_an_upgrade(tmp_path, release):
+    renewed, offset = thaw(release, "v2_directory", tmp_path)
+    (server,) = portable(tmp_path, extra=["--enable-v2"], clock_offset_seconds=offset)
+    with running(server):
+        assert v2_directory(server) == renewed
+        assert call_v2(server, "PUT", "d?ttl=3000&prevExist=true&dir=true")[0] == 200
+        assert v2_directory(server)["expiration"] > renewed["expiration"]
+
+
+@pytest.mark.long(when=lambda release: release != "2.0.0")
+@pytest.mark.parametrize("release", HOLDERS["partial_deletion"])
+def test_a_deletion_that_was_killed_between_its_parts_is_completed(tmp_path, release):
+    expected = thaw(release, "partial_deletion", tmp_path / "started").expected
+    thaw(release, "partial_deletion", tmp_path / "inspected")
+    with closing(LevelEngine.open(tmp_path / "inspected/m1/member/db", create=False)) as engine:
+        assert read_mark(engine)
+    (server,) = portable(tmp_path / "started")
+    with running(server):
+        assert put(server, "new", "v") == expected["revision"] + 2
+        assert everything(server)[1].keys() == {"kept", "new"}
+        before = {**under(b"jobs/"), "count_only": True, "revision": expected["revision"]}
+        assert int(call(server, "/v3/kv/range", before)["count"]) == expected["count"]
+
+
+@pytest.mark.parametrize("release", HOLDERS["pending_restore"])
+def test_a_pending_restore_is_completed_once(tmp_path, release):
+    thaw(release, "pending_restore", tmp_path)
+    (server,) = portable(tmp_path)
+    for revision in (1_000_000_003, 1_000_000_004):
+        with running(server):
+            assert put(server, "b", "new") == revision
+            assert everything(server)[1]["a"] == ("saved", 2)

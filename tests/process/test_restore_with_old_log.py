@@ -8,14 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.calls import wait_for
-from tests.harness.releases import PREVIOUS, earlier_command, extract_earlier_version, releases_since
+from tests.compatibility.frozen.archive import HOLDERS, thaw
+from tests.compatibility.frozen.members import portable
+from tests.harness.releases import PREVIOUS, releases_since
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
+from tests.process.stored_data import save_and_delete
 from trioetcd.client import blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 
-FIRST_RELEASES = {"restored": "0.1.0", "forced": "0.2.0", "converted": "0.3.0", "resynced": "0.4.0"}
+KINDS = ("restored", "restored_over_old_log", "forced", "converted", "resynced")
 
 
 def run(program: list[str], *words: object, code: int = 0) -> str:
@@ -24,8 +26,8 @@ def run(program: list[str], *words: object, code: int = 0) -> str:
     return done.stdout + done.stderr
 
 
-def member_in(folder: Path, kind: str = "trioetcd") -> Server:
-    return lone_member(kind, folder, extra=[f"--wal-dir={folder / 'wal'}"])
+def member_in(folder: Path) -> Server:
+    return lone_member("trioetcd", folder, extra=[f"--wal-dir={folder / 'wal'}"])
 
 
 def flags_of(member: Server) -> list[str]:
@@ -35,26 +37,12 @@ def flags_of(member: Server) -> list[str]:
     return [*cluster, f"--data-dir={member.data_dir}", f"--wal-dir={member.directory / 'wal'}"]
 
 
-def save_and_delete(program: list[str], member: Server) -> Path:
-    snapshot = member.directory / "backup.snap"
-    member.use_program(program)
+def assert_serves(member: Server) -> int:
+    """Return the member's revision."""
     with running(member), blocking.connect([member.client_url]) as client:
-        client.put("k", "v")
-        run(trioetcd_command(), "snapshot", "save", snapshot, f"--endpoints={member.client_url}")
-        client.delete("k")
-    shutil.rmtree(member.data_dir)
-    return snapshot
-
-
-def write(member: Server) -> None:
-    with running(member), blocking.connect([member.client_url]) as client:
-        client.put("k", "v")
-
-
-def assert_serves(member: Server) -> None:
-    member.use_program(trioetcd_command())
-    with running(member), blocking.connect([member.client_url]) as client:
-        assert [pair.value for pair in client.get("k", serializable=True).kvs] == [b"v"]
+        found = client.get("k", serializable=True)
+    assert [pair.value for pair in found.kvs] == [b"v"]
+    return found.header.revision
 
 
 @pytest.mark.parametrize("was_restored_before", [False, True])
@@ -63,7 +51,7 @@ def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(
 ) -> None:
     member, program = member_in(tmp_path), trioetcd_command()
     *flags, wal_flag = flags_of(member)
-    restore = ["utl", "snapshot", "restore", save_and_delete(program, member), *flags]
+    restore = ["utl", "snapshot", "restore", save_and_delete(member), *flags]
     if was_restored_before:  # the old log then starts at the same entry as the new one would
         shutil.rmtree(tmp_path / "wal")
         run(program, *restore, wal_flag)
@@ -81,56 +69,10 @@ def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(
     assert_serves(member)
 
 
-@pytest.mark.long
-def test_an_earlier_release_that_has_served_with_the_old_log_can_be_upgraded(tmp_path: Path) -> None:
-    member, earlier = member_in(tmp_path), earlier_command(extract_earlier_version(tmp_path / "earlier", "1.2.0"))
-    run(earlier, "utl", "snapshot", "restore", save_and_delete(earlier, member), *flags_of(member)[:-1])
-    write(member)
-    assert_serves(member)
-
-
-def resync(program: list[str], member: Server) -> None:
-    source, snapshot = lone_member("trioetcd", member.directory / "source"), member.directory / "source.snap"
-    for one in (source, member):
-        one.use_program(program)
-    with running(source), blocking.connect([source.client_url]) as client:
-        client.put("common", "v")
-        run(program, "snapshot", "save", snapshot, f"--endpoints={source.client_url}")
-        run(program, "standby", "init", snapshot, *flags_of(member))
-        client.put("k", "missed")
-        client.put("k", "v")
-        client.compact(client.put("last", "v").header.revision, physical=True)
-        follow = ["standby", "follow", f"--endpoints={member.client_url}", f"--source-endpoints={source.client_url}"]
-        with (
-            running(member),
-            blocking.connect([member.client_url]) as copy,
-            subprocess.Popen([*program[:-1], *follow]) as replicator,
-        ):
-            try:
-                wait_for(lambda: copy.get("last", serializable=True).count or None, "the resync", seconds_max=90)
-            finally:
-                replicator.kill()
-
-
 @pytest.mark.long(when=lambda kind, release: (kind, release) != ("restored", PREVIOUS))
-@pytest.mark.parametrize(
-    ("kind", "release"), [(kind, one) for kind, first in FIRST_RELEASES.items() for one in releases_since(first)]
-)
+@pytest.mark.parametrize(("kind", "release"), [(kind, release) for kind in KINDS for release in HOLDERS[kind]])
 def test_a_directory_of_an_earlier_release_starts(tmp_path: Path, kind: str, release: str) -> None:
-    earlier = earlier_command(extract_earlier_version(tmp_path / "earlier", release))
-    member = member_in(tmp_path, "etcd" if kind == "converted" else "trioetcd")
-    if kind == "resynced":
-        resync(earlier, member)
-    elif kind == "converted":
-        write(member)
-        member.use_program(earlier)
-        write(member)
-    else:
-        snapshot = save_and_delete(earlier, member)
-        shutil.rmtree(tmp_path / "wal")
-        run(earlier, "utl", "snapshot", "restore", snapshot, *flags_of(member))
-    if kind == "forced":
-        member.command = [*member.command, "--force-new-cluster"]
-        write(member)
-        member.command = member.command[:-1]
-    assert_serves(member)
+    thaw(release, kind, tmp_path)
+    revision = assert_serves(*portable(tmp_path, extra=[f"--wal-dir={tmp_path / 'wal'}"]))
+    if kind == "restored":
+        assert revision == (1_000_000_002 if release in releases_since("2.0.0") else 2)  # the gap

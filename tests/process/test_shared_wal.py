@@ -7,7 +7,6 @@ import sys
 
 import pytest
 
-from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import lone_member, running
 from tests.process.client import everything, put
 from tests.process.operating import add_flags
@@ -15,15 +14,21 @@ from tests.process.operating import add_flags
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
 
 _ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="a process without the lock is found through /proc")
+_WITHOUT_THE_LOCK = """
+import contextlib, runpy
+from trioetcd.storage.disk.filesystem import OsFileSystem
+OsFileSystem.lock_wal = lambda self, path: contextlib.nullcontext(self.make_directory(path))
+runpy.run_module("trioetcd", run_name="__main__")
+"""
 
 
-@pytest.mark.parametrize("release", [None, pytest.param("0.7.0", marks=_ON_LINUX)])
-def test_a_copy_cannot_use_the_wal_of_a_running_member(tmp_path, release):
+@pytest.mark.parametrize("is_locked", [True, pytest.param(False, marks=_ON_LINUX)])
+def test_a_copy_cannot_use_the_wal_of_a_running_member(tmp_path, is_locked):
     flag = f"--wal-dir={tmp_path / 'wal'}"
     original = lone_member("trioetcd", tmp_path / "original", extra=[flag])
     copy = lone_member("trioetcd", tmp_path / "copy", extra=[flag, "--force-new-cluster"])
-    if release is not None:
-        original.use_program(earlier_command(extract_earlier_version(tmp_path / "earlier", release)))
+    if not is_locked:  # like etcd, and releases before 0.8.0
+        original.use_program([sys.executable, "-c", _WITHOUT_THE_LOCK, "serve"])
     with running(original):
         put(original, "a", "1")
         shutil.copytree(original.data_dir, copy.data_dir)

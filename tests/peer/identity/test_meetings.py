@@ -1,4 +1,4 @@
-"""Verdicts that need a meeting, the addresses that a forced cluster guards, and what 0.6.0 has stored."""
+"""Verdicts that need a meeting, and the addresses that a forced cluster guards."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.harness.earlier_members import running_releases
-from tests.harness.mistakes import copy_disk, failure_of, set_disk, try_start
+from tests.harness.mistakes import failure_of, try_start
 from tests.harness.releases import PREVIOUS
 from tests.node.identity.twins import configure, is_marked, stale_name, start_together
 from tests.node.remedies import assert_is_voter, error_of, peer_url, write_witness
@@ -14,14 +14,11 @@ from tests.node.startup.observing import Logs, follower_of, is_serving, write
 from tests.starts.cases import Past
 from tests.starts.pasts import live_through
 from trioetcd.api import messages as m
-from trioetcd.peer.calls.replacement import ReplacementClient
 from trioetcd.peer.calls.requests import send
 from trioetcd.peer.identity.meetings import MEETING_PATH, NOT_MET
-from trioetcd.peer.timeouts import DEFAULT_TIMEOUTS
 from trioetcd.storage.identity.lineage import GUARD_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
-BEFORE_MEETINGS = "0.6.0"
 LOST = "has run before on another data directory"
 
 
@@ -191,72 +188,3 @@ async def test_a_malformed_visit_is_rejected(autojump_clock):
         url, dialer = peer_url(cluster.members[0]), cluster.network.host("laptop")
         response = await send(dialer, "POST", url, MEETING_PATH, (), b"\x80", connect_seconds=1)
         assert (response.status, response.body[:17]) == (400, b"invalid statement")
-
-
-# -- what 0.6.0 has stored
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("mistake", ["evicted", "rolled back"])
-async def test_a_mark_of_0_6_0_holds_until_a_force(autojump_clock, mistake):
-    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
-        async with MemoryCluster(3) as cluster:
-            member, leader = await follower_of(cluster)
-            older = copy_disk(member)
-            await write(leader)
-            await trio.sleep(5)
-            if mistake == "evicted":
-                await kill_all(cluster)
-                await force(leader)
-            else:
-                await member.kill()
-                set_disk(member, older)
-            await error_of(member)
-            await kill_all(cluster)
-            releases.clear()
-            reason = "was started with --force-new-cluster" if mistake == "evicted" else "missing acknowledged entries"
-            assert reason in await error_of(member)
-            await force(member)
-            await write(member)
-
-
-@pytest.mark.slow
-async def test_directories_that_0_6_0_recorded_still_count(autojump_clock):
-    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
-        async with MemoryCluster(3) as cluster:
-            empty, *others = cluster.members
-            await write_witness(cluster)
-            recorded = empty.parts.machine.lineage.record.directories
-            await kill_all(cluster)
-            releases.clear()
-            empty.wipe()
-            await start_together([empty])
-            await start_together(others)
-            await trio.sleep(3)
-            assert LOST in str(failure_of(empty))
-            assert others[0].parts.machine.lineage.record.directories == recorded
-            await write(others[0])
-
-
-@pytest.mark.slow
-async def test_a_replacement_that_0_6_0_began_is_completed(autojump_clock):
-    with running_releases(releases := dict.fromkeys(("m0", "m1", "m2"), BEFORE_MEETINGS)):
-        async with MemoryCluster(3, auto_replace=True) as cluster:
-            await write_witness(cluster)
-            await trio.sleep(6)
-            empty, leader = await follower_of(cluster)
-            former_id, urls = empty.id, [peer_url(empty)]
-            await empty.kill()
-            empty.wipe()
-            await trio.sleep(6)
-            cluster_id = (await leader.client.status()).header.cluster_id
-            dialer = cluster.network.host(empty.name)
-            client = ReplacementClient(dialer=dialer, cluster_id=cluster_id, peer_urls=urls, timeouts=DEFAULT_TIMEOUTS)
-            await client.call(peer_url(leader), m.MemberRemoveRequest(ID=former_id))  # leaves a vacancy
-            await cluster.wait_converged()
-            for member in cluster.running:
-                await member.stop()
-            releases.clear()
-            await start_together(cluster.others(empty))
-            await empty.start()
-            await assert_is_voter(cluster, empty)

@@ -1,4 +1,4 @@
-"""A standby and a backup whose watch is canceled. Release 2.0.0 takes that cancellation for a compaction."""
+"""A standby and a backup whose watch is canceled."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.harness.calls import wait_for
-from tests.harness.releases import earlier_command, extract_earlier_version
+from tests.harness.releases import PREVIOUS, earlier_command, extract_earlier_version
 from tests.harness.servers import command_of, lone_member, running
 from tests.tools.backup.backups import hash_of
 from trioetcd.api import messages as m
@@ -41,7 +41,7 @@ def started(command, log):
             process.kill()
 
 
-@pytest.mark.parametrize("release", ["2.0.0", None])
+@pytest.mark.parametrize("release", [PREVIOUS, None])
 def test_the_copies_exit_without_access_and_then_continue_without_a_gap(tmp_path, release):
     *program, _ = (
         earlier_command(extract_earlier_version(tmp_path / "old", release)) if release else command_of("trioetcd")

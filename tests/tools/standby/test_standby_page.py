@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 import shutil
 import signal
 import subprocess
@@ -19,7 +18,6 @@ from tests.frontend.ui.browser import browsing, chromium
 from tests.harness.calls import wait_for
 from tests.harness.kubernetes import KubeApiServer
 from tests.harness.programs import program
-from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, command_of, free_ports, running
 from tests.harness.wire import Connection
 from tests.manual.page import Page
@@ -27,6 +25,7 @@ from tests.process.small_disk import filled, small_disk
 from tests.process.upgrading import start_as
 from tests.third_party.kubernetes_load import CACHE_INITIALIZATIONS, LIFECYCLE, WRITERS, Load
 from tests.tools.standby.deployment import create_members, create_standby, page, secure, urls
+from tests.tools.standby.upgrading import thawed_clusters
 from trioetcd.api import messages as m
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client import EtcdError, blocking
@@ -346,28 +345,15 @@ def test_an_unfinished_resync_leaves_its_space_to_the_next(page: Page, command: 
 
 @pytest.mark.long
 def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(page: Page) -> None:
-    source = cluster_of("etcd", page.folder / "source", count=1)
-    standby = cluster_of("trioetcd", page.folder / "standby", count=1)
-    earlier = earlier_command(extract_earlier_version(page.folder / "earlier", "0.3.0"))
-    launcher, (port,) = page.folder / ".venv/bin/trioetcd", free_ports(1)
-    current = launcher.read_text()
-    launcher.write_text(f'#!/bin/sh\nexec {shlex.join(earlier[:-1])} "$@"\n')
-    standby[0].use_program(earlier)
+    source, standby, _ = thawed_clusters(page, "0.3.0", "standby_of_etcd")
+    (port,) = free_ports(1)
     follow = f"{page.blocks('Creating a standby')[2].strip()} --listen-metrics-urls http://127.0.0.1:{port}"
 
     def wait_copied(key: str) -> None:
         with blocking.connect([urls(standby)]) as copy:
             page.wait_for(lambda: bool(copy.get(key, serializable=True).kvs), f"{key} to be copied")
 
-    with running(*source), blocking.connect([urls(source)]) as client:
-        client.put("leased", "v", lease=client.lease_grant(900, lease_id=9).ID)
-        replicator = create_standby(page, source, standby)
-        with running(*standby):
-            client.put("by 0.3.0", "v")
-            wait_copied("by 0.3.0")
-            replicator.kill()
-        launcher.write_text(current)
-        standby[0].use_program(command_of("trioetcd"))
+    with running(source), blocking.connect([source.client_url]) as client:
         client.put("after the upgrade", "v")
         with running(*standby):
             replicator = page.talk(follow)
