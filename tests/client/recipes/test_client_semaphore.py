@@ -186,6 +186,20 @@ def test_an_exit_by_hand_that_could_be_any_blocks_is_refused(etcd):
         pool.submit(semaphore.__exit__, None, None, None).result()
 
 
+def test_an_exit_by_hand_that_raised_is_not_paired_with_the_next_entry(etcd):
+    """A wrapper forwards both methods, and the traceback keeps the failed exit's arguments alive."""
+    with etcd.connect() as client:
+        semaphore = client.semaphore("s", 2)
+        lease = semaphore.__enter__().lease
+        client.lease_revoke(lease.id)
+        lease.lost.wait()
+        with pytest.raises(LeaseLost) as _caught:
+            semaphore.__exit__(None, None, None)
+        slot = semaphore.__enter__()
+        semaphore.__exit__(None, None, None)
+        assert not client.txn(compare=[slot.guard])
+
+
 def test_asyncio_blocks_may_exit_out_of_order(etcd):
     async def main():
         async with FLAVORS["asyncio"].connect(etcd.endpoints) as client, AsyncExitStack() as later:
