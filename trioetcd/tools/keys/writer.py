@@ -20,6 +20,7 @@ from trioetcd.client import (
     NoSpace,
     PermissionDenied,
     RequestTooLarge,
+    ResourceExhausted,
     delete_op,
     lease_of,
     mod_revision_of,
@@ -68,6 +69,7 @@ class Writer:
         self._guard, self._withdrawn, self._is_dry_run = guard, withdrawn, is_dry_run
         self._was_full = False
         self._ids = {0: 0}  # the ID in the cluster, for each lease that is known to exist or to have a substitute
+        self._accessible = {0}  # the leases that a dry run has checked
         self._batch: dict[bytes, KeyLine] = {}  # a key leaves it when it is reported, so a batch can be repeated
 
     async def write(self, lines: Iterable[LeaseLine | KeyLine]) -> None:
@@ -155,6 +157,12 @@ class Writer:
                 raise
         self._ids[lease] = lease_id
 
+    async def _check_access(self, lease: int) -> None:
+        """A put with a lease also needs permission for the lease's other keys, and so does listing them."""
+        with suppress(ResourceExhausted):  # the list is too long to send, which does not affect a put
+            await self._client.lease_time_to_live(lease, keys=True)
+        self._accessible.add(lease)
+
     async def _put(self, lines: Sequence[KeyLine]) -> None:
         client, guard, keys = self._client, self._guard, [line.key for line in lines]
         try:
@@ -163,6 +171,7 @@ class Writer:
                 written = keys
             elif self._is_dry_run:
                 await self.rehearse(lines)
+                await call_for_each(self._check_access, {line.lease for line in lines} - self._accessible)
                 written = await keys_where(client, [mod_revision_of(key) == guard(key) for key in keys])
             else:
                 written = [*compress(keys, await send_nested(client, [*map(self._op_for, lines)]))]
