@@ -114,3 +114,15 @@ async def test_few_samples_give_each_age_closely_and_never_too_high(autojump_clo
     for machine.store.compact_revision, at in written_at.items():
         age = trio.current_time() - at
         assert age * (1 - reach.ERROR_SHARE_MAX) - reach.POLL_SECONDS <= history.seconds() <= age
+
+
+async def test_routine_compactions_up_to_the_recent_history_are_old(autojump_clock, monkeypatch):
+    """If little more than the recent history fits, each compaction ends exactly where that begins."""
+    monkeypatch.setattr(when_full, "KEPT_SECONDS", 60)
+    monkeypatch.setattr(reach, "RECENT_SECONDS", 60)
+    async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
+        await cluster.client.put("live", bytes(830_000))
+        for _ in range(200):
+            await cluster.client.put("hot", bytes(600))
+            await trio.sleep(0.9)
+        assert await forced(cluster) == {"old"}

@@ -71,7 +71,9 @@ class HistoryReach:
                 kept_seconds = max(period_seconds, RECENT_SECONDS)
             case RevisionCompaction(revisions):
                 is_wanted = store.gaps.ordinal(store.revision) - store.gaps.ordinal(revision) < revisions
-        is_wanted |= self._find(revision) > 0 and self._age_seconds(revision) < kept_seconds
+        # A routine compaction may end exactly at the limit, and an age from the samples is a little too low.
+        certain_seconds = kept_seconds * (1 - ERROR_SHARE_MAX) - POLL_SECONDS
+        is_wanted |= self._find(revision) > 0 and self._age_seconds(revision) < certain_seconds
         self.forced["wanted" if is_wanted else "old"] += 1
 
     def _find(self, revision: int) -> int:
