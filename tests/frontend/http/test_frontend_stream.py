@@ -134,6 +134,28 @@ async def test_invalid_json_after_the_first_request_does_not_end_a_watch(
         assert b"canceled" in await exchange.receive_some()
 
 
+MISLEADING = b'{"create_request":{"key":"YQ==","prefix":true}}'
+
+
+async def test_a_misleading_first_watch_is_the_clients_error(autojump_clock, serve) -> None:
+    async with serve() as server:
+        response = await server.client().request("POST", "/v3/watch", body=MISLEADING)
+    assert (response.status, b"range_end" in response.body) == (400, True)
+
+
+@pytest.mark.parametrize("before", [b"", CREATE])
+async def test_a_misleading_later_watch_ends_the_stream_with_its_error(autojump_clock, serve, before: bytes) -> None:
+    async with serve() as server, server.client().stream("POST", "/v3/watch") as exchange:
+        await exchange.send(CREATE)
+        assert (await exchange.receive_head())[0] == 200
+        await exchange.send(before + MISLEADING)
+        with trio.fail_after(10):
+            while (line := await exchange.receive_some()) == CREATED_LINE:
+                pass
+    error = json.loads(line)["error"]
+    assert (error["http_code"], "range_end" in error["message"]) == (400, True)
+
+
 async def test_each_keep_alive_gets_a_response_until_the_request_stream_ends(autojump_clock, serve) -> None:
     async with serve() as server:
         client = server.client()

@@ -12,11 +12,13 @@ from trioetcd.api.json_codec.compiled import decode_single
 from trioetcd.api.json_codec.decoder import decode, decode_in_slices, decode_unsliced
 from trioetcd.api.json_codec.encoder import encode, encode_stream_result, encode_watch_response
 from trioetcd.api.json_codec.errors import encode_stream_error, encode_unary_error
+from trioetcd.api.json_codec.misleading import MisleadingField
 from trioetcd.api.json_codec.scanner import JsonError
 from trioetcd.api.json_codec.stream import StreamDecoder
 
 __all__ = [
     "JsonError",
+    "MisleadingField",
     "StreamDecoder",
     "decode",
     "decode_in_slices",

@@ -18,7 +18,7 @@ from trioetcd.api.json_codec.compiled import decode_single
 from trioetcd.api.json_codec.errors import too_deep, wrong_value
 from trioetcd.api.json_codec.misleading import RULES, VALUE_BYTES_MAX
 from trioetcd.api.json_codec.scalars import decode_scalar, unquote
-from trioetcd.api.json_codec.scanner import LONG_BYTES, PLAIN_TEXT, SPACE, JsonError, Scanner
+from trioetcd.api.json_codec.scanner import LONG_BYTES, PLAIN_TEXT, SPACE, Scanner
 from trioetcd.api.proto_codec.encoder import encoded_size
 from trioetcd.api.proto_codec.wire import is_packed
 from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
@@ -110,7 +110,7 @@ class _Decoder:
                 name = None
         message, size = yield from self._build(cls, members, depth)
         if rule is not None and misleading is not None and rule.is_missing(message):
-            raise JsonError(rule.error(misleading))
+            raise rule.error(misleading)
         return message, size
 
     def _build(self, cls: type[T], members: dict[str, tuple[int, int]], depth: int) -> Slices[tuple[T, int]]:

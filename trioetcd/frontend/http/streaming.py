@@ -2,7 +2,7 @@
 
 etcd's gateway (grpc-gateway 1.16) sends the status and headers with the first line. An error before that line sets the
 HTTP status; a later error is sent as the last line. An invalid first request gets a unary error response, whereas an
-invalid later request only terminates the request stream.
+invalid later request only terminates the request stream. A misleading field, which etcd ignores, is always reported.
 
 Gateway clients renew a lease with a stream that contains a single request. That needs no extra task or channel, so it
 runs like a unary call, usually inline, and only the response is formatted as a stream.
@@ -19,6 +19,7 @@ from typing import Any, Protocol
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.api.json_codec import (
     JsonError,
+    MisleadingField,
     StreamDecoder,
     decode_single,
     encode,
@@ -147,7 +148,7 @@ class JsonWire:
         self._requests: deque[Any] = deque()  # decoded but not yet consumed
         self._has_request = False  # at least one was decoded
         self._requests_ended = False
-        self._is_sending = False
+        self._is_sending = self._has_responded = False
         self.wait_disconnect = lines.wait_disconnect
 
     async def next_request(self) -> Any | None:
@@ -155,6 +156,8 @@ class JsonWire:
         while not self._requests and not self._requests_ended:
             try:
                 await self._read()
+            except MisleadingField:
+                self._requests_ended = True  # reported below, like one that followed valid requests
             except JsonError as error:
                 self._requests_ended = True
                 if not self._has_request:
@@ -162,6 +165,8 @@ class JsonWire:
                     code = Code.UNKNOWN if self._rpc.client_streaming else Code.INVALID_ARGUMENT
                     raise ApiError(code, str(error)) from error
         if not self._requests:
+            if isinstance(self._decoder.error, MisleadingField):
+                raise ApiError(Code.INVALID_ARGUMENT, str(self._decoder.error))
             return None
         self._calls.stream_messages_received += 1
         return self._requests.popleft()
@@ -207,11 +212,11 @@ class JsonWire:
         self._calls.sent_bytes += size_bytes
         self.client.sent_bytes += size_bytes
         self._calls.stream_messages_sent += messages
-        self._is_sending = True
+        self._is_sending = self._has_responded = True
 
     async def refuse(self, error: ApiError) -> None:
         self._check_complete()
-        await self._lines.refuse(error)
+        await (self._lines.fail if self._has_responded else self._lines.refuse)(error)
 
     async def fail(self, error: ApiError) -> None:
         self._check_complete()
