@@ -7,6 +7,7 @@ import re
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
@@ -96,3 +97,8 @@ def test_empty_values_are_removed_and_unrelated_ones_are_kept() -> None:
     kept = {"OTHER": " ", "AWS_PAGER": "less -R", "AWS_ENDPOINT_URL": "https://[::1]:9000/path"}
     clean_variables(variables := kept | {"AWS_SESSION_TOKEN": "\n"})
     assert variables == kept
+
+
+def test_a_host_without_ca_certificates_is_told_so(clean: dict[str, str], tmp_path: Path) -> None:
+    done = list_backup(clean | dict.fromkeys(("SSL_CERT_FILE", "SSL_CERT_DIR"), str(tmp_path / "missing")))
+    assert (done.exit_code, "install the package ca-certificates" in done.output) == (1, True), done.output

@@ -200,4 +200,6 @@ def _summary(error: Exception) -> str:
     """Reduce obstore's message to one line. The cause of a connection failure is only in its debug dump."""
     text, _, dump = str(error).partition("\n\nDebug source:")
     causes = re.findall(r'message: "(.*)"', dump) + re.findall(r"\b(TimedOut|InvalidCertificate)\b", dump)[:1]
+    if "No CA certificates were loaded" in dump:
+        causes.append("this host has no CA certificates; install the package ca-certificates, or set SSL_CERT_FILE")
     return " ".join(": ".join([text, *causes]).split())
