@@ -85,3 +85,50 @@ def test_a_restore_that_fails_in_one_pod_is_cancelled_in_all(tmp_path: Path) -> 
     assert subprocess.run(command, env={"PATH": f"{tmp_path}:{os.defpath}"}, cwd=tmp_path, check=False).returncode == 1
     assert (tmp_path / "cancelled").read_text().split() == ["trioetcd-0", "trioetcd-1", "trioetcd-2"]
     assert not [*tmp_path.glob("pending-*")]
+
+
+# Each Pod is a file with its revision and its readiness. A new Pod is ready if it has a quorum, unless it is $BROKEN.
+# This has no disruption budget, so `evicted` shows what the script itself decides. `sleep` ends an endless wait.
+UPDATING = """#!/bin/sh
+case $* in
+  *'{.spec.replicas}') echo 3 ;;
+  *updateRevision}) echo new ;;
+  *initContainers*) ;;
+  'get statefulset'*) echo 1 ;;
+  'get pods'*revision-hash*) for pod in trioetcd-*; do echo "$pod $(cut -d ' ' -f 1 "$pod")"; done ;;
+  'get pods'*)
+    [ "$(cat trioetcd-* | grep -c True)" -lt 2 ] ||
+      for pod in trioetcd-*; do echo "$pod $(cut -d ' ' -f 2 "$pod")"; done ;;
+  create*)
+    pod=$(grep -o 'trioetcd-[0-9]'); echo "${pod#*-}" >> evicted
+    if [ "$pod" = "$BROKEN" ]; then echo new False; else echo new True; fi > "$pod" ;;
+esac
+"""
+IMPATIENT = '#!/bin/sh\necho >> polls; [ "$(wc -l < polls)" -lt 3 ]\n'
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("pods", "broken", "evicted", "is_finished"),
+    [
+        pytest.param("old True,old True,old True", "", "210", True, id="plain"),
+        pytest.param("old True,old True,old True", "trioetcd-2", "2", False, id="a bad change"),
+        pytest.param("old True,old True,new False", "", "", False, id="a bad change, run again"),
+        pytest.param("old True,old False,old True", "", "120", True, id="a corrected change"),
+        pytest.param("old False,old False,old False", "", "012", True, id="a corrected image"),
+    ],
+)
+def test_update_begins_with_the_unready_pods_and_keeps_the_quorum(
+    tmp_path: Path, pods: str, broken: str, evicted: str, *, is_finished: bool
+) -> None:
+    for name, script in (("kubectl", UPDATING), ("sleep", IMPATIENT)):
+        (tmp_path / name).write_text(script)
+        (tmp_path / name).chmod(0o755)
+    for number, state in enumerate(pods.split(",")):
+        (tmp_path / f"trioetcd-{number}").write_text(f"{state}\n")
+    (tmp_path / "evicted").touch()
+    command = [REPOSITORY / "contrib/kubernetes/members.sh", "update"]
+    done = subprocess.run(
+        command, env={"PATH": f"{tmp_path}:{os.defpath}", "BROKEN": broken}, cwd=tmp_path, check=False
+    )
+    assert ((tmp_path / "evicted").read_text().split(), done.returncode == 0) == ([*evicted], is_finished)
