@@ -1,7 +1,5 @@
 """Entry point of `python -m bench`."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

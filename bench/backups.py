@@ -1,7 +1,5 @@
 """Builds the encrypted backups that `bench/restore.py` reads. The real writer stores synthetic changes."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """The memory that a member keeps after a burst: a million keys are written, deleted and compacted."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 `bench.clients` runs `python -m bench.callers CLIENT PORT CALL CALLERS SECONDS SERVER-PID`, which prints JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

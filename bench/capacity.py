@@ -1,7 +1,5 @@
 """One large member: load it, crash and restart it, read, compact, and add a follower that needs a snapshot."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Draws the README's chart from the tables in RESULTS.md. Run `python -m bench.chart` after changing those."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

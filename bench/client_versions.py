@@ -4,8 +4,6 @@ All versions call one member of this work tree. Each line runs in a new process,
 alternating order, so that a change in the machine's load affects them alike.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

@@ -9,8 +9,6 @@ the queue and the lock cost the server, and a fourth what large reads do. If `--
 `client_versions` runs instead.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

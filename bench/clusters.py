@@ -1,7 +1,5 @@
 """Starts temporary clusters of etcd or trioetcd."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import tempfile

@@ -3,8 +3,6 @@
 All clients call the same etcd member without TLS, and must print the same output. All stores are old ones.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import resource

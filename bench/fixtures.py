@@ -1,7 +1,5 @@
 """The pytest fixtures compared with three etcd processes: time to start, and duration of a failover test."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable

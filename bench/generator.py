@@ -1,7 +1,5 @@
 """A closed-loop HTTP load generator on epoll."""
 
-from __future__ import annotations
-
 import re
 import select
 import socket

@@ -1,7 +1,5 @@
 """The realistic workloads, and the driver of the Go program that runs them (`tests/third_party/go/workloads`)."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

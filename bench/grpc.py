@@ -1,7 +1,5 @@
 """Runs etcd's own gRPC benchmark tool, in which each client is a goroutine in a closed loop."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ This shows the full cost of the gaps in `trioetcd/frontend/http/line_gaps.py`, b
 writes are rare enough for their budget. An operation is one event at one watcher. Its latency includes the put.
 """
 
-from __future__ import annotations
-
 import math
 import selectors
 import socket

@@ -1,7 +1,5 @@
 """What a large range and a long queue cost a server. etcd counts the rest of a range for every read with a limit."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ etcd translates JSON to gRPC in a gateway, so these ratios do not apply to gRPC 
 of many watchers (`json_watchers.py`).
 """
 
-from __future__ import annotations
-
 import itertools
 import tempfile
 import time

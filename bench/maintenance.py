@@ -4,8 +4,6 @@ All clusters start on the same old store. They take each step in turn, as in `wo
 repeated on a tenth of the objects, to show whether the transfer depends on the size of the store.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import tempfile

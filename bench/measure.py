@@ -1,7 +1,5 @@
 """Measurement results, and the CPU, memory and disk use of processes."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

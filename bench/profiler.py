@@ -1,7 +1,5 @@
 """Samples the stacks of running members with py-spy."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

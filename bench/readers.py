@@ -4,8 +4,6 @@
 connected, and its CPU seconds after `COUNT` items. Revision 0 selects a scan; any other is the start of a watch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

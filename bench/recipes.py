@@ -4,8 +4,6 @@ Each worker has its own client and connection, and shares no state with the othe
 clients send them, including those that fail. The server's CPU time comes from /proc, so other load affects it little.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """The registry of benchmarks, in report order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Builds JSON requests as bytes ahead of time, so that encoding is not measured."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

@@ -5,8 +5,6 @@ requests. All three results must be identical. `browse` runs `backup list` and `
 The server and the relay that adds the latency share this machine's cores with the command.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -5,8 +5,6 @@ bytes as the store holds, so they include one complete cycle of trioetcd's space
 rounds continue for that long under a quota that the live data fills to 70%.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterable, Sequence

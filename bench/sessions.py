@@ -5,8 +5,6 @@ which moves to another member when its member is down. CPU use includes the memb
 about as much CPU as a cluster, so losses mean little unless the load average stays below the number of cores.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import statistics

@@ -6,8 +6,6 @@ each revision runs the standby's members and commands. The final hash comparison
 `--scale`, as it is by default at full size.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import tempfile

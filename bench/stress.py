@@ -7,8 +7,6 @@ separate process measures how soon the cluster accepts new writes.
 RESULTS.md describes the scenarios. Those named `heavy-*` are in `floods/`.
 """
 
-from __future__ import annotations
-
 import signal
 import statistics
 import tempfile

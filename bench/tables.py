@@ -1,7 +1,5 @@
 """Markdown tables of results."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The CPU time of `advance` in both virtual fixtures, with three members and each fixture's default latency."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable, Coroutine

@@ -5,8 +5,6 @@ is compared only with its counterpart, because the speed of a shared machine dri
 instead of being suspended, which would cause elections. RESULTS.md describes the workloads.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import tempfile

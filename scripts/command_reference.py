@@ -1,7 +1,5 @@
 """Renders the `--help` of every command as one page. Only the site has it, because a clone has `--help` itself."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

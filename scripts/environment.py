@@ -6,8 +6,6 @@ was interrupted.
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Generates docs/FLAGS.md. Run `python -m scripts.flag_tables` to update it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Generates docs/METRICS.md from the metrics' help texts. Run `python -m scripts.metric_table`."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generates docs/HTTP_PATHS.md. Run `python -m scripts.path_table`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from trioetcd.api.services import RPCS, Rpc

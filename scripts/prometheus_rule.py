@@ -1,7 +1,5 @@
 """Generates the monitoring component's PrometheusRules from alerts.yaml. Run `python -m scripts.prometheus_rule`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

@@ -1,7 +1,5 @@
 """Generates the table of rules in node/identity/DESIGN.md. Run `python -m scripts.rule_table`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Runs a long check: `python -m tests NAME [OPTIONS]`. `python -m tests NAME --help` lists its options."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import os
 import sys
 

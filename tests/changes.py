@@ -1,7 +1,5 @@
 """What has changed since the previous release, and whether CI has passed. Both let a release leave out repetition."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

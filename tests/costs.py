@@ -10,8 +10,6 @@ of a module also pay for the fixtures that it shares. No test fails for its cost
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import resource
 import time

@@ -1,7 +1,5 @@
 """Runs the tests that CI leaves out, which are marked `long`. Further arguments go to pytest."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

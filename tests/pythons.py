@@ -4,8 +4,6 @@ An interpreter that is not installed comes from conda-forge.
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import subprocess

@@ -9,8 +9,6 @@ source, or replay it with the command in the summary.
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

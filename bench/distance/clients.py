@@ -3,8 +3,6 @@
 Each version of trioetcd is called by its own command line and library, and etcd by etcdctl and this tree's library.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

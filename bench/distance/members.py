@@ -1,7 +1,5 @@
 """Requests to three members that are far apart. This work tree's client calls every server, from next to the member."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A relay accepts whatever it is sent, so it never fills a socket. It therefore hi
 Each version of trioetcd is called by its own library, and etcd by this tree's.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

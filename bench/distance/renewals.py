@@ -4,8 +4,6 @@ It imports only the client library, so that `PYTHONPATH` can select an earlier v
 variables CACERT, CERT and KEY name the files.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Runs the lines of `python -m bench distance` in alternating turns, and formats them. RESULTS.md describes them."""
 
-from __future__ import annotations
-
 import statistics
 from contextlib import ExitStack
 from pathlib import Path

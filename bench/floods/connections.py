@@ -4,8 +4,6 @@ A real gRPC client spends more on a small call than the server does, so it canno
 connections send bytes that were encoded once, and only delimit the responses.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

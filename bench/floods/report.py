@@ -3,8 +3,6 @@
 The wait is the CPU time that the server uses during the call, which depends less on the machine's load than latency.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

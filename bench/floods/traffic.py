@@ -1,7 +1,5 @@
 """The floods, the data that they need, and the heavy and the light client."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 Each store gets a fresh member of every server, and these alternate in turns as in `bench/workloads.py`.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

@@ -1,7 +1,5 @@
 """The lists that `python -m bench lists` times. RESULTS.md describes them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

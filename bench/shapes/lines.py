@@ -1,7 +1,5 @@
 """The requests that `python -m bench shapes` measures. RESULTS.md describes them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from bench.lists.shapes import Store

@@ -4,8 +4,6 @@ The stores, the client and the turns are those of `bench/lists`. The figure is c
 trioetcd's figure divided by etcd's is etcd's CPU time divided by trioetcd's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Minimal gRPC and JSON clients. They are independent of the client library, so that its changes move no count."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ It reads its settings from standard input and prints the counts, both as JSON. I
 every revision since 0.4.0 has, because it also measures those revisions.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Attributes counted bytecodes to layers, and system calls to members."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter, defaultdict

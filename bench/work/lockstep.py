@@ -8,8 +8,6 @@ Each round gives every loop that has input or an expired timer a turn, which las
 blocking job of each loop runs, and the clock advances. Loopback delivers data during the send, so none is in flight.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -4,8 +4,6 @@ Timing noise hides a gain of a few percent, but these counts repeat within 1%, e
 the time spent in C code, such as TLS and LevelDB, so confirm a series of gains with `workloads`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Codecs are built on first use, and no thread ever sees one that is incomplete."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """Property tests of the JSON and protobuf codecs for every message, with Google's protobuf as the reference."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import is_dataclass

@@ -1,7 +1,5 @@
 """The table of paths in docs/HTTP_PATHS.md matches the RPCs."""
 
-from __future__ import annotations
-
 from scripts.path_table import PAGE, render
 from trioetcd.api.services import RPCS
 

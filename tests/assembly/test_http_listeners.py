@@ -1,7 +1,5 @@
 """With `--listen-client-http-urls`, JSON is served on its own port and not on the gRPC port."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A running member's task tree: its contents, and the order of startup and shutdown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Floods stepped members, and counts the work that they do during each call of a light client."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

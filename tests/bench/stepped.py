@@ -5,8 +5,6 @@ iterations, as if they were infinitely fast. Time is virtual and blocking jobs r
 changes nothing. The members of a cluster share the loop, and their work is added up.
 """
 
-from __future__ import annotations
-
 import cProfile
 import time
 from collections import Counter, deque

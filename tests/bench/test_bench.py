@@ -1,7 +1,5 @@
 """The benchmark's arithmetic and its detection of wrong responses, tested against fake servers in threads."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

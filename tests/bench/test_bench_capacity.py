@@ -1,7 +1,5 @@
 """The capacity benchmark completes every step against a real member."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import capacity

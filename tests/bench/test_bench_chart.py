@@ -1,7 +1,5 @@
 """The README's chart shows the published results."""
 
-from __future__ import annotations
-
 from bench.chart import CHART, RESULTS, draw
 
 

@@ -1,7 +1,5 @@
 """The `clients` benchmark measures a client in a subprocess and adds it to the report."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

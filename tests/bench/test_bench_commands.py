@@ -1,7 +1,5 @@
 """The `commands` benchmark completes every line."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import commands

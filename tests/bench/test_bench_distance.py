@@ -1,7 +1,5 @@
 """The `distance` benchmark completes every line, over links that are as slow as it says."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

@@ -1,7 +1,5 @@
 """Parsing the output of etcd's benchmark tool."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import grpc

@@ -1,7 +1,5 @@
 """The `lists` benchmark: its arithmetic, a small real run, and its detection of wrong data."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.lists import report

@@ -1,7 +1,5 @@
 """The maintenance benchmark completes every step against a real cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import maintenance

@@ -1,7 +1,5 @@
 """The backup benchmarks run at a small size. They check their own results."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import restore

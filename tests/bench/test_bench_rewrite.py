@@ -1,7 +1,5 @@
 """The rewrite benchmark runs against a real member and includes a complete reclamation cycle."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import rewrite

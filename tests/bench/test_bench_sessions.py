@@ -1,7 +1,5 @@
 """The sessions benchmark counts renewals and losses on a real cluster."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

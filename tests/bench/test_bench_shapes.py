@@ -1,7 +1,5 @@
 """The `shapes` benchmark: its arithmetic, a small real run, and its detection of wrong responses."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.lists.shapes import Store

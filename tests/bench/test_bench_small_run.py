@@ -1,7 +1,5 @@
 """A short benchmark run against a real member produces results and a report."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Small runs of the `stress` benchmark. They check errors and duplicated writes, but not latency."""
 
-from __future__ import annotations
-
 import statistics
 
 import pytest

@@ -3,8 +3,6 @@
 After a gain, or a change that is worth its cost, record the new values: `python -m tests.bench.test_bench_work`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """The `workloads` benchmark: its arithmetic, a small real run, and its detection of wrong data."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import workloads

@@ -7,8 +7,6 @@ turn off the budget, the write window and the round-robin lock, and must exceed 
 The work is counted by Python's profiler, so the bounds do not rely on the costs that the member itself assigns.
 """
 
-from __future__ import annotations
-
 import select
 from contextvars import ContextVar
 

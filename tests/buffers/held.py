@@ -3,8 +3,6 @@
 All members, their disks and their clients share one process, so its size would say nothing about any one of them.
 """
 
-from __future__ import annotations
-
 import gc
 import types
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Run `python -m tests.buffers.page` to update it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from unittest.mock import Mock, patch
 

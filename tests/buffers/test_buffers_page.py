@@ -1,7 +1,5 @@
 """docs/BUFFERS.md lists every queue of a member, with the limit that the source gives it."""
 
-from __future__ import annotations
-
 import re
 
 from tests.buffers.page import PAGE, WHEN_FULL, render

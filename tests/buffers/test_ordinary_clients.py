@@ -1,7 +1,5 @@
 """Lists, bursts and dense requests in 256 MiB. `python -m tests memory full` sends them to real members."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Calls that were admitted together, and waited for their results, stay within the limit on unread responses."""
 
-from __future__ import annotations
-
 import h2.settings
 import pytest
 import trio

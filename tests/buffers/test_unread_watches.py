@@ -1,7 +1,5 @@
 """Unread watch streams share one budget, and the streams that are being read continue beside them."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A row for every command that makes requests. `answers` disturbs each request of a row in turn."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -6,8 +6,6 @@ runs until it is stopped may not fail once it has started. No write is applied t
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """Fixtures for the CLI tests."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A password or token in a command's flags goes only to the server that it is for, and only over TLS if that is set."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Commands that an empty variable, the working directory or the order of their arguments used to mislead."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

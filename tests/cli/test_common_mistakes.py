@@ -1,7 +1,5 @@
 """Habits from other tools get an error whose remedy works as printed."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A slice of `python -m tests command-answers`, with the cells that have found faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cli.answer_rows import OFFLINE_GROUPS, ROWS, WITHOUT_REQUESTS

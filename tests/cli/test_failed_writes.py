@@ -1,7 +1,5 @@
 """A command that fails leaves existing files untouched, and nothing that could be mistaken for its result."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

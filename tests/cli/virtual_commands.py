@@ -4,8 +4,6 @@ A command parses its arguments and then starts an event loop. Here it runs in a 
 function to the loop of the simulation.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from contextlib import ExitStack, asynccontextmanager, chdir, contextmanager

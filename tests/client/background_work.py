@@ -4,8 +4,6 @@ A row prepares its data, calls `world.begin`, and then checks that the work cont
 connections, so that the requests with which it resumes are disturbed too.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import AsyncExitStack, suppress
 from unittest.mock import patch

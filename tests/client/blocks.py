@@ -1,7 +1,5 @@
 """The client's guarded context managers, by the statement that enters them."""
 
-from __future__ import annotations
-
 BLOCKS = {
     "client.watch(...) as watch": lambda client: client.watch("k"),
     "client.history(...) as history": lambda client: client.history("k"),

@@ -1,7 +1,5 @@
 """Runs the client library's tests over both transports."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -10,8 +10,6 @@ To enumerate, raise the number until `relay.struck` stays None. The relay reads 
 in one frame.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Every way in which the Trio client sends a first request. Each function needs only an empty namespace."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from trioetcd.api import messages as m

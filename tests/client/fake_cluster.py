@@ -3,8 +3,6 @@
 `TRANSPORT` selects the protocol, and is set by the `transport` fixture.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The gRPC transport for the scripted cluster in `fake_cluster`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar

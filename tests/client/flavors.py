@@ -1,7 +1,5 @@
 """Runs one `async def` test against the Trio, asyncio or blocking client."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

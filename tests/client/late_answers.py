@@ -1,7 +1,5 @@
 """A fake response that arrives when its call is cancelled."""
 
-from __future__ import annotations
-
 import trio
 
 

@@ -5,8 +5,6 @@ mirror, increments the counter under a lock object that it has inherited, and cl
 program prints one line per child.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

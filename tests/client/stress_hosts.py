@@ -1,7 +1,5 @@
 """The environments in which the stress test runs a client. Each records how far calls overrun their timeouts."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The client works without the server's dependencies. It imports only the packages in docs/INSTALLATION.md."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A slice of the enumeration in `answers`, which `python -m tests answers` runs in full, and single cases around it."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

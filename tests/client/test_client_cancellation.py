@@ -1,7 +1,5 @@
 """Cancellation at any point loses nothing: every operation of the Trio client, at each of its checkpoints in turn."""
 
-from __future__ import annotations
-
 import itertools
 from contextvars import ContextVar
 

@@ -1,7 +1,5 @@
 """What each block promises at entry and at exit, in all three clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.flavors import for_each_client

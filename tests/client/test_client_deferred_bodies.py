@@ -1,7 +1,5 @@
 """A block refuses to decorate a function whose body would run after the block has exited."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

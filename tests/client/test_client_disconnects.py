@@ -1,7 +1,5 @@
 """An HTTP client that disconnects from a streamed response frees the lock of the response's generator."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

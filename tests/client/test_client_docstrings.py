@@ -1,7 +1,5 @@
 """The docstrings of all three clients explain every option, and their examples run as written."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The programs and commands of docs/FRAMEWORKS.md, under the real uvicorn, gunicorn and Celery."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

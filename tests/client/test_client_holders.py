@@ -2,8 +2,6 @@
 
 # ruff: noqa: PT012 # the error comes from a later step
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -1,7 +1,5 @@
 """What hundreds of idle clients cost a cluster, and what a limit, a failover or a new password costs them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random

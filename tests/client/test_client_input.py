@@ -1,7 +1,5 @@
 """The client accepts the argument types that users expect, and rejects invalid arguments before sending."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NoReturn
 

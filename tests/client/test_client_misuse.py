@@ -1,7 +1,5 @@
 """Context managers that are used without their `with` statement."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The client library against real etcd and trioetcd members, over JSON and gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from functools import partial

@@ -1,7 +1,5 @@
 """A program that is changed as a client's or a fixture's error suggests gets its response."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import re

@@ -1,7 +1,5 @@
 """Closing or dropping a client never gives a lock to another client while its holder still runs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

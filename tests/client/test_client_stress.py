@@ -6,8 +6,6 @@ drop unfinished blocks and collect garbage at random.
 The seed chooses the operations and faults; thread scheduling still varies. `TRIOETCD_STRESS_SEEDS=10` runs more seeds.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

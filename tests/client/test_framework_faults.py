@@ -1,7 +1,5 @@
 """The programs of docs/FRAMEWORKS.md and examples/ keep their promises after faults, and on a used store."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import sys

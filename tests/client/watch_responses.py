@@ -1,7 +1,5 @@
 """Builds the watch responses of a fake cluster."""
 
-from __future__ import annotations
-
 from trioetcd import client as etcd
 from trioetcd.api import messages as m
 

@@ -1,7 +1,5 @@
 """A cluster that an earlier release founded with a root password stays protected."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility.frozen.archive import HOLDERS

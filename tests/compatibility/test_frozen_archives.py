@@ -1,7 +1,5 @@
 """Every release has its archive, and freezing loses nothing."""
 
-from __future__ import annotations
-
 from zipfile import ZipFile
 
 import pytest

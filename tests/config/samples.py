@@ -1,7 +1,5 @@
 """A configuration file with the settings of etcd's sample."""
 
-from __future__ import annotations
-
 ETCDS_SAMPLE = b"""
 name: 'default'
 data-dir:

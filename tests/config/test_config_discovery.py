@@ -1,7 +1,5 @@
 """Credentials for the discovery service."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.config.discovery import discovery_of

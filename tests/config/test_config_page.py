@@ -1,7 +1,5 @@
 """docs/FLAGS.md matches the flag definitions."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

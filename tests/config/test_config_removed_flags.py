@@ -1,7 +1,5 @@
 """etcd rejects a removed flag on its command line, but starts with one in its file or environment."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.config import ConfigError

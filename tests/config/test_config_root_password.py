@@ -1,7 +1,5 @@
 """The sources of root's initial password, and the warnings about them."""
 
-from __future__ import annotations
-
 import codecs
 
 import pytest

@@ -1,7 +1,5 @@
 """TLS flags: the resulting configuration from each source, and conflicting combinations."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

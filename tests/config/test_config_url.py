@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.config import ConfigError, Url, parse_url, parse_urls, same_urls

@@ -1,7 +1,5 @@
 """A list is split at commas before it is parsed, which can cut a password in two."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.config import ConfigError

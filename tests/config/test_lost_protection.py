@@ -1,7 +1,5 @@
 """A start is refused if a listener would admit more clients than the operator asked for, and only then."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.config import ConfigError

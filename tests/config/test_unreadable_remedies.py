@@ -1,7 +1,5 @@
 """A file that the settings name can be read once the error's remedy has been followed."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Users, logins and permission changes for the authentication cases."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -4,8 +4,6 @@ Keys and values are written as text and sent as base64. In a body, `$REV` expand
 reported, with an optional offset (`$REV-2`). `$NAME` expands to a value saved by an earlier step.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Provides one pair of servers per module, and replaces it when their states diverge."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Callable, Iterator

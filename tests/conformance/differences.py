@@ -8,8 +8,6 @@ permissions. Each reason states trioetcd's behavior and how etcd compares. `page
 case names, so each must make sense alone.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.conformance.cases import Call, b64, get, op_delete, put, txn

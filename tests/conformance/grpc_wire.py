@@ -4,8 +4,6 @@ This lets one case cover both transports. A request with no gRPC equivalent, suc
 not an RPC, raises `JsonOnly`.
 """
 
-from __future__ import annotations
-
 import json
 import queue
 import threading

@@ -26,8 +26,6 @@ Revisions are compared exactly, because both servers start empty and receive the
 chunks are compared individually, because each watch message is exactly one chunk.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Translates cases to gRPC, as far as it can express them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

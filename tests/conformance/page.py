@@ -3,8 +3,6 @@
 Run `python -m tests.conformance.page` to update it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.conformance.differences import BESIDE_NEWEST, ON_PURPOSE, ROUTED_ON_PURPOSE

@@ -1,7 +1,5 @@
 """Runs a case on two servers in lockstep and fails at the first difference."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator, Sequence

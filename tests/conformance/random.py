@@ -9,8 +9,6 @@ shrinking. At the end, all keys and their complete watch history are compared.
 `--together N` runs N sequences on one pair of servers to save startup time. Shrinking then covers all N.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import re

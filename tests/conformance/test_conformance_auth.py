@@ -4,7 +4,6 @@ Each case logs in separately, because a token is valid only on the server that i
 """
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,6 @@
 """JWT authentication (`--auth-token jwt,...`). Both servers share a secret and receive the same tokens."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,6 @@
 """Managing users and roles while auth is disabled, and then enabling it."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Seeded random sequences of users, roles, grants and requests, run on etcd and trioetcd in lockstep."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from pathlib import Path

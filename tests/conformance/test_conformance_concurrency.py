@@ -1,7 +1,6 @@
 """Locks and elections, with and without contention."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Intentional differences from etcd, tested against trioetcd only."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,6 @@
 """JSON request decoding: types, field name spellings, base64, and the text of every error."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 

@@ -1,7 +1,6 @@
 """Put, range, delete and compaction, with every option and every error."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 

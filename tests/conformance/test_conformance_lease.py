@@ -1,7 +1,6 @@
 """Leases: grant, revoke, attached keys, keep-alive, time to live and listing."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 

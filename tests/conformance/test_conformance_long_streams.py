@@ -5,8 +5,6 @@ the fields of the last message are compared, and so are the fields of all the ot
 keep-alives and elections are compared one by one in the modules of those services.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from itertools import pairwise

@@ -1,7 +1,6 @@
 """Maintenance: alarms, defragmentation, hashes, snapshots, leadership transfer, downgrades and health checks."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Membership changes in a single-member cluster: accepted requests, their results and error messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Exceeding the quota and recovering. Storage overhead differs, so each server is filled separately."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """With a quota smaller than an empty database, every write is rejected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Runs a few random sequences, and checks that the comparison detects real differences."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.cases import Case, Session, case, get, put

@@ -3,8 +3,6 @@
 etcd 3.5.1, the reference of the other JSON tests, redirects with 301 and reports routing errors in plain text.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Status, members, health and version; metrics."""
 
-from __future__ import annotations
-
 import json
 import re
 import resource

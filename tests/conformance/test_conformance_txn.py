@@ -1,7 +1,6 @@
 """Transactions: every comparison and operation, nesting, and invalid requests."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any

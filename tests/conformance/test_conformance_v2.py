@@ -1,7 +1,5 @@
 """The v2 API, compared request by request with etcd 3.5.1 running with `--enable-v2`."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

@@ -1,7 +1,6 @@
 """Watches over HTTP and WebSocket: the messages, their order and their chunking."""
 
 # ruff: noqa: E501 - one case per line
-from __future__ import annotations
 
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """How events are divided into responses, under concurrent writes and in long replays, and the headers of those."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import pytest

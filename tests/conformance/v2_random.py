@@ -7,8 +7,6 @@ during a run, because the timing of expiry differs between servers. etcd 3.5 can
 requests are skipped unless `--update-directories` is given, for which `ETCD_BINARY` must be etcd 3.4.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

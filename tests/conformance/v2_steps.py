@@ -9,8 +9,6 @@
 - `X-Accel-Buffering` on a watch: only we send it, for nginx.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -4,8 +4,6 @@ JSON responses have the format of 3.5, plus the fields added since. Over gRPC, t
 enable features accordingly. Clients built for 3.5 also use gRPC.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Follows the scripts of Bitnami's chart, with authentication. Helm, the image and the scripts are not run."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Sequence

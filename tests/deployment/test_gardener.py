@@ -1,7 +1,5 @@
 """Follows the steps of Gardener's etcd-backup-restore. It is not run, but etcd stands in for the one that it embeds."""
 
-from __future__ import annotations
-
 import base64
 import json
 import shutil

@@ -4,8 +4,6 @@ The test plays the kubelet, and follows the steps of `kubeadm join`, `upgrade` a
 has its own network namespace, and a directory that kubeadm takes as the root.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

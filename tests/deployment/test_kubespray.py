@@ -1,7 +1,5 @@
 """Follows Kubespray's playbooks for etcd on hosts, with its settings. Ansible and the playbooks are not run."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What deployment tools see of trioetcd: programs named etcd, etcdctl and etcdutl, and the members that they start."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

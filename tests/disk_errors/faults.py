@@ -4,8 +4,6 @@ The functions of `os` are replaced, so `pathlib`, `os.path`, `glob` and `shutil`
 kernel's. LevelDB's own calls, and the methods of `os.DirEntry`, are out of reach.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs members on real files and LevelDB, with a simulated network and clock, so that every run is the same."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Awaitable, Callable

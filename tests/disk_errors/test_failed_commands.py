@@ -1,7 +1,5 @@
 """After any one failed query, a command has the right result, or names the error and succeeds when it is repeated."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import stat

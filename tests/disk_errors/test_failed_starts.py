@@ -1,7 +1,5 @@
 """After any one failed query, a start has the right data, or names the error and succeeds when it is repeated."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """A member never continues with its old database after it has accepted a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from functools import partial

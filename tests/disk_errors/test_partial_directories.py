@@ -1,7 +1,5 @@
 """Scripts for etcd delete or copy only the parts of a data directory that they know."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

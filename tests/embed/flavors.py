@@ -1,7 +1,5 @@
 """The variants of `embed` that tests are parametrized with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

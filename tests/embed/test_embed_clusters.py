@@ -1,7 +1,5 @@
 """Embedded members that form, join and outlive clusters."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Any

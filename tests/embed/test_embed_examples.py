@@ -1,7 +1,5 @@
 """The programs of docs/EMBEDDING.md keep their promises when they are restarted or killed."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -1,7 +1,5 @@
 """A member that only its host program uses counts the time for which it was stopped toward every TTL."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A host program that forks, as Gunicorn and Celery do."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Embedded members that join a running cluster, or replace their former selves in it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A host program that logs everything at DEBUG finds no token or password in its log."""
 
-from __future__ import annotations
-
 import base64
 import logging
 import os

@@ -1,7 +1,5 @@
 """Fixtures that run a member's front end over in-memory streams."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Watchers of the key `k` on every protocol, which read nothing until the test asks for their events."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A key-value service with two-step calls, for tests of inline serving."""
 
-from __future__ import annotations
-
 from tests.frontend.fakes import HEADER, FakeKv
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind

@@ -1,7 +1,5 @@
 """A burst, however it is split, has the same encoding as its responses one by one."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

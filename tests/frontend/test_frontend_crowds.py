@@ -1,7 +1,5 @@
 """When hundreds of connections close together, only a few of their tasks run per event loop iteration."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A bug in serving a client closes its connection. Storage damage stops the member."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from pathlib import Path
 from types import SimpleNamespace

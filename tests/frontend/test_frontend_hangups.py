@@ -1,7 +1,5 @@
 """A delayed write is not proposed once its client has hung up, because it could overwrite that client's next write."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """The limit on decoding large requests concurrently."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import trio

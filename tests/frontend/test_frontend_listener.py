@@ -1,7 +1,5 @@
 """The client listener's connection limit and shutdown."""
 
-from __future__ import annotations
-
 import errno
 import os
 from functools import partial

@@ -1,7 +1,5 @@
 """The deepest transactions that etcd accepts pass through both protocols and are applied by every member."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.frontend.fakes import FakeMember

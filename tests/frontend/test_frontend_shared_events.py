@@ -1,7 +1,5 @@
 """Watchers that do not read share one copy of each large event, on every protocol and through the proxy."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack

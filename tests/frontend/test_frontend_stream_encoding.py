@@ -1,7 +1,5 @@
 """Stream responses match the regular encoding in every format, and each event is encoded only once."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -3,8 +3,6 @@
 Each target's corpus is kept in the tests' cache, so a run continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds the source files of each parser, so that a release can fuzz the changed ones for longer."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """Each target has valid sample inputs, a function that parses one input, and the errors that it may raise."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Callable
 from contextlib import closing

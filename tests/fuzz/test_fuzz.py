@@ -1,7 +1,5 @@
 """Damaged input produces a declared error or a result, within a memory bound. A hang fails by the test timeout."""
 
-from __future__ import annotations
-
 import tracemalloc
 from contextlib import suppress
 from random import Random

@@ -8,8 +8,6 @@ Two thresholds also matter. A range at an earlier revision visits every key in t
 request needs only its key's revisions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 

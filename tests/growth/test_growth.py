@@ -3,8 +3,6 @@
 The table covers one member, from its gRPC port to its engine. `pytest -s` prints it.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.growth.operations import OPERATIONS, Operation

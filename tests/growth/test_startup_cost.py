@@ -1,7 +1,5 @@
 """A member's startup, which every test with `virtual_etcd` pays three times, builds each table once."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.work import counting

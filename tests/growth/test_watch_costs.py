@@ -1,7 +1,5 @@
 """No watcher starves during catch-up, and neither many watchers nor refused ones cost more than their share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 

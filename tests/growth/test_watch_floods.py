@@ -1,7 +1,5 @@
 """A client's calls wait for a fixed amount of work, however many replaying watchers another client has."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A simulated member with a gRPC caller, and the kinds of state that it can be filled with."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Blocking JSON calls to running members, and polling for their state."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

@@ -1,7 +1,5 @@
 """Certificates and flags for clusters with mutual TLS."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Child groups of this process's own cgroups (v1), whose limits therefore still apply."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Finds objects that only the cyclic garbage collector could free."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 from collections import deque

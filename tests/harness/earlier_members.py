@@ -3,8 +3,6 @@
 Each release is imported under a name of its own, so that members of several releases can form one cluster.
 """
 
-from __future__ import annotations
-
 import atexit
 import dataclasses
 import re

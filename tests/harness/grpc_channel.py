@@ -1,7 +1,5 @@
 """A small gRPC caller over any Trio stream, which shares no HTTP/2 code with trioetcd."""
 
-from __future__ import annotations
-
 import math
 from typing import TypeVar
 

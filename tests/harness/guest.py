@@ -4,8 +4,6 @@ A namespace isolates none of those. The guest has no network device and keeps it
 /usr, Python and this work tree read-only, and has the `trioetcd` command, user and unit that the tutorial installs.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import shutil

@@ -4,8 +4,6 @@ The built-in contracts cannot check them, because most test directories have no 
 match part of a module's name.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Installs third-party clients that cannot go in the virtual environment into the cache directory."""
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 import subprocess

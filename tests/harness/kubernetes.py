@@ -1,7 +1,5 @@
 """A real kube-apiserver on loopback that stores its data in a test cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

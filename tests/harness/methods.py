@@ -1,7 +1,5 @@
 """Calls a service method without a front end."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from trioetcd.frontend.keep_alive_call import renew_once

@@ -1,7 +1,5 @@
 """What operators do to the disks of in-memory members: copy them, put copies back, and restore snapshots."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from itertools import count

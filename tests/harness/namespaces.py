@@ -3,8 +3,6 @@
 All of it requires root. Nothing here has a route to, or changes anything in, the machine's own namespaces.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shlex

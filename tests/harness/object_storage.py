@@ -4,8 +4,6 @@ Clients always get an explicit endpoint and static credentials. Without them, th
 metadata address.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

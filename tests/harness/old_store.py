@@ -4,8 +4,6 @@ The small, adjacent revisions of a new store are cheaper to encode. Making twent
 the store is written as a snapshot, which each server restores with its own tool.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import tempfile

@@ -5,8 +5,6 @@ bypasses it, so `lose_database_tail` truncates LevelDB's log after the kill. Dir
 `trioetcd.testing.disk` simulates their loss.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

@@ -1,7 +1,5 @@
 """Hashes with a chosen salt. A member ignores a user's current password, but takes another hash for a change."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import bcrypt

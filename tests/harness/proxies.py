@@ -1,7 +1,5 @@
 """Runs etcd's or trioetcd's gRPC proxy as a subprocess."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Relays in front of real members, which can partition, delay and throttle the traffic of peers and clients."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 """Lets an enumeration run a seeded sample of its cases, for a fixed CPU time."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Secures real clusters as the tutorial does: mutual TLS, and users that have certificates but no passwords."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from pathlib import Path

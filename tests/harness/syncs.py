@@ -1,7 +1,5 @@
 """Observes which real files and directories this process syncs."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A test does not declare its tier. It asks the harness for a program, and the har
 not installed or if this is a `pytest --quick` run.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import unittest

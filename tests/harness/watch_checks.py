@@ -4,8 +4,6 @@ The checks work for both simulated clusters and real processes. Each takes a `Wa
 description of every violation. `check_watch` runs them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Records watch events and the true history from the members of a simulated cluster."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import Final
 

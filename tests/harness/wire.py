@@ -4,8 +4,6 @@ It uses plain sockets, so that tests can send malformed requests and see the fra
 code with the server under test.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

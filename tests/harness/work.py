@@ -1,7 +1,5 @@
 """Counts the work that the server does in a block, so that tests of cost need no clock."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Creates virtual environments, and installs the package in them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -13,8 +13,6 @@ reader is an unprivileged user. Python, pip, useradd, curl and Prometheus are re
 pip installs from a directory of wheels that were downloaded beforehand.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Exercises an installed trioetcd in the current directory: `python smoke.py [client] [server]`."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The Makefile's choice of Python, and how it creates and repairs environments. The packages are empty stand-ins."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Every command on simulated macOS and Windows: it works, or it is refused in one sentence."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """trioetcd without the APIs that macOS and Windows lack."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

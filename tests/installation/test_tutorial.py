@@ -1,7 +1,5 @@
 """Runs docs/TUTORIAL.md on four hosts; `hosts` lists the stand-ins. These tests need root and a package index."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The built wheel, installed into new environments outside the checkout. These tests need a package index."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A member with `--auto-replace` that has lost its data replaces its former self."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`join` with a peer URL or connection settings that cannot work."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 

@@ -6,8 +6,6 @@ check fails, that folder is kept, with the logs.
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -3,8 +3,6 @@
 The other components are plain processes, so they need no images. No component enforces a NetworkPolicy.
 """
 
-from __future__ import annotations
-
 import json
 import resource
 from typing import Any

@@ -1,7 +1,5 @@
 """Builds the image, and checks it and the Compose file. Podman plays Docker's engine."""
 
-from __future__ import annotations
-
 import json
 import resource
 import shlex

@@ -3,8 +3,6 @@
 No image is pulled. Debian with conda-forge's Python stands in for the Dockerfile's default base image.
 """
 
-from __future__ import annotations
-
 import hashlib
 import tomllib
 from concurrent.futures import ThreadPoolExecutor

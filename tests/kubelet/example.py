@@ -1,7 +1,5 @@
 """Runs contrib/kubernetes-example, which has every component, while a client that has logged in keeps writing."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

@@ -1,7 +1,5 @@
 """Finds the commands that the checks run as written."""
 
-from __future__ import annotations
-
 import re
 
 from tests.harness.servers import REPOSITORY

@@ -1,7 +1,5 @@
 """A sealed machine for container runtimes, made of namespaces, cgroups and one folder. `boot.sh` furnishes it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

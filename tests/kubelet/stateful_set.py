@@ -1,7 +1,5 @@
 """Runs the procedures of docs/CONTAINERS.md on the StatefulSet, while a client writes through its Service."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A client that keeps writing new keys, and remembers which writes were acknowledged."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Iterator, Sequence

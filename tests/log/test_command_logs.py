@@ -1,7 +1,5 @@
 """The log of `trioetcd standby` and `trioetcd backup`."""
 
-from __future__ import annotations
-
 import time
 
 import click

@@ -1,7 +1,5 @@
 """Buffered logging to outputs that block or fail."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

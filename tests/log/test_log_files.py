@@ -1,7 +1,5 @@
 """Reopening, rotating and pruning log files."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import signal

@@ -1,7 +1,5 @@
 """Runs the commands on a page of the manual as written, with free ports, in a temporary directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Finds the Python programs of the manual, and runs them as written against a given server."""
 
-from __future__ import annotations
-
 import ast
 import re
 from contextlib import suppress

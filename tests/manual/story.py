@@ -3,8 +3,6 @@
 Changes to the client or the server shift what a seed does. `python -m tests.manual.story` updates the page's report.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

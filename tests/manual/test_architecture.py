@@ -1,7 +1,5 @@
 """The design documents and the comments lead readers through the source by name, so those names must exist."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

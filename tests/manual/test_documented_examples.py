@@ -1,7 +1,5 @@
 """Every program in README and in the pages on the library runs as written, against a member and a real etcd."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

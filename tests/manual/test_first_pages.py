@@ -1,7 +1,5 @@
 """The commands of docs/CONCEPTS.md and docs/HTTP.md do what those pages say."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

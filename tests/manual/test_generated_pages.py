@@ -1,7 +1,5 @@
 """The pages that are generated from the commands and from the conformance tests are current."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """`make docs` finds the broken links that Zensical accepts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

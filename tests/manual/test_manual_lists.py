@@ -1,7 +1,5 @@
 """The site's Markdown parser is not GitHub's, and must be configured to read lists in the same way."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The README's guide, the index of the reference and the site's navigation list the same pages in the same groups."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 

@@ -1,7 +1,5 @@
 """Runs the commands in MIGRATION.md and KUBERNETES.md on three members configured as kubeadm configures etcd."""
 
-from __future__ import annotations
-
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Runs the commands in docs/OPERATING.md and docs/LIMITS.md. Membership changes run under a write load."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands and the porting table of docs/PROGRAMS.md work as written."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

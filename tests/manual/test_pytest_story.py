@@ -1,7 +1,5 @@
 """The story of docs/PYTEST.md happens as printed. Which of its seeds fail may change: see `story.py`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

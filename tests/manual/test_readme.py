@@ -1,7 +1,5 @@
 """README's first commands need only what README has installed."""
 
-from __future__ import annotations
-
 import re
 import select
 from functools import partial

@@ -1,7 +1,5 @@
 """The programs of docs/RECIPES.md and docs/CLIENT.md keep their promises after faults, and beside other programs."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import signal

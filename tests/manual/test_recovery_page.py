@@ -1,7 +1,5 @@
 """Causes each situation in docs/RECOVERY.md on three real members, and recovers with the page's commands."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Unlike `Page.run`, a reader's shell continues after an error.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.manual.page import Page

@@ -1,7 +1,5 @@
 """Runs the commands in docs/TLS.md: three members get new certificates and a new CA while clients write."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

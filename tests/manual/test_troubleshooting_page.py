@@ -1,7 +1,5 @@
 """docs/TROUBLESHOOTING.md and docs/RECOVERY.md quote messages that the program really has."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,8 +1,6 @@
 """Checks the estimate of the index's memory, and real members under a real memory limit."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import sys

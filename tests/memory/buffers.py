@@ -1,7 +1,5 @@
 """Bursts, snapshots, and all else that clients can make a member keep or build, in members that must not be killed."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """Ordinary clients in numbers: readers neither kill a member nor stop its writes, and small bursts are accepted."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections import Counter

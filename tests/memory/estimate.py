@@ -1,8 +1,6 @@
 """Compares the estimate of the index with the growth of a new process that builds it."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice, product
 from multiprocessing import get_context

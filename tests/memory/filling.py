@@ -1,7 +1,5 @@
 """Requests that fill real members, and the manual's way back."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from base64 import b64encode

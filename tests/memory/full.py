@@ -1,8 +1,6 @@
 """Inputs that would outgrow the memory are served or refused, and no member is killed."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 

@@ -1,8 +1,6 @@
 """A member with default flags takes twice as many revisions as its memory limit can hold, and restarts."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import time
 from base64 import b64encode
 from itertools import islice

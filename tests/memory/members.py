@@ -1,7 +1,5 @@
 """Real members under a real memory limit."""
 
-from __future__ import annotations
-
 import mmap
 import sys
 from collections.abc import Iterator

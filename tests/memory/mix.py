@@ -1,8 +1,6 @@
 """A seeded mix of growth, deletions, leases, lists, watches, compactions and restarts, which must kill no member."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from random import Random

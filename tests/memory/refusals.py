@@ -1,7 +1,5 @@
 """The memory quota refuses nothing that fits, and a store above it still serves all but new data."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

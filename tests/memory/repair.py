@@ -1,8 +1,6 @@
 """Large deletions come back completely under a real memory limit, and at a cost that follows their size."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

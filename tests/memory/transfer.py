@@ -1,8 +1,6 @@
 """A leader under a memory limit takes steady writes while it sends a snapshot to a new member over a slow link."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import time
 from base64 import b64encode
 from contextlib import suppress

@@ -1,8 +1,6 @@
 """With default flags, three members serve locks and rewritten keys whose history is ten times their memory quota."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import subprocess
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Endless writes that leave much history and little live data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from typing import NamedTuple

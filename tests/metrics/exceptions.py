@@ -1,7 +1,5 @@
 """The metrics that the comparison with etcd leaves to other tests."""
 
-from __future__ import annotations
-
 AFTER_UNUSUAL_REQUESTS = {
     "etcd_debugging_server_alarms": {"server_id": "a", "alarm_type": "NOSPACE"},
     "etcd_server_healthcheck": {"type": "livez", "name": "serializable_read"},

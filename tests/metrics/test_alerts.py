@@ -1,7 +1,5 @@
 """The shipped Prometheus rules, evaluated by promtool."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

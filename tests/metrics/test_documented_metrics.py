@@ -1,7 +1,5 @@
 """The manual describes exactly the metrics that etcd does not have."""
 
-from __future__ import annotations
-
 import re
 
 from scripts import metric_table

@@ -1,7 +1,5 @@
 """Histograms have etcd's buckets for Prometheus, and finer buckets for /ui."""
 
-from __future__ import annotations
-
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 

@@ -1,7 +1,5 @@
 """The metrics and log lines that dashboards and scripts written for etcd 3.7 depend on."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing, suppress

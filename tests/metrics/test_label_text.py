@@ -1,7 +1,5 @@
 """Integers lose their `.0`, as in Go, but text that only looks like one is unchanged."""
 
-from __future__ import annotations
-
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 

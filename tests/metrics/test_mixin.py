@@ -1,7 +1,5 @@
 """With `--metrics=extensive`, every metric that etcd's monitoring mixin uses exists and is updated."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Every spelling of a host works wherever a host is parsed, compared, dialed, sent in a header or verified."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import asynccontextmanager, nullcontext, suppress

@@ -1,7 +1,5 @@
 """A simulated cluster whose members are far apart. Clients and the proxy are next to every member."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import trio

@@ -1,7 +1,5 @@
 """Machine, disk and network faults for in-memory clusters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Leaves a member behind: in applying its log, or so far that it needs a snapshot."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

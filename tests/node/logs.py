@@ -1,7 +1,5 @@
 """A log that tests can search."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Carries out the membership commands that error messages suggest, on in-memory members."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import asynccontextmanager

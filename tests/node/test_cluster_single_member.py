@@ -1,7 +1,5 @@
 """A single member: basic operations, state across restarts, and durability of acknowledged writes in crashes."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -3,8 +3,6 @@
 Full collections are rare in a member, in a proxy and in any program with a large heap (`trioetcd/util/gc_tuning.py`).
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """Damage that a client's request finds stops the member at once, whatever other calls still have to clean up."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from random import Random

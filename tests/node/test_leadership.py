@@ -1,7 +1,5 @@
 """A member's view of its leader, and the timeout errors derived from it."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A single in-memory member that serves requests inline over real sockets."""
 
-from __future__ import annotations
-
 import gc
 import json
 import select

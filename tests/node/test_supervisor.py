@@ -1,7 +1,5 @@
 """What an exception does, by the role of its task."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

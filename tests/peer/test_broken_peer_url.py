@@ -1,7 +1,5 @@
 """A member with several peer URLs, of which the first accepts connections but does not lead to it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """A web page can make a browser send a POST without custom headers to any address, including a peer URL."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 import trio

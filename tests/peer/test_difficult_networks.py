@@ -1,7 +1,5 @@
 """Members behind slow networks and HTTP proxies."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

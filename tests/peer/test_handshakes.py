@@ -1,7 +1,5 @@
 """However an upgrade response is formed or split, the data after it is read from its first byte or not at all."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The peer transport over real sockets, on the real clock."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

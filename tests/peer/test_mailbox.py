@@ -1,7 +1,5 @@
 """A mailbox limits the size of the entries that wait in it."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.peer.mailbox import Mailbox

@@ -1,7 +1,5 @@
 """What a member logs and counts when the connections to a peer fail only in part."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

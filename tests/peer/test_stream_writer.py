@@ -1,7 +1,5 @@
 """A stream to a peer whose socket is full, breaks, or does not support non-blocking writes."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

@@ -1,7 +1,5 @@
 """A snapshot replaces the appends that wait for its follower, and no other message."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """The peer streams' frames, compared with wsproto, which releases up to 0.4.0 use at the other end."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs real HTTP proxies in front of members."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

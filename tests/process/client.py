@@ -1,7 +1,5 @@
 """JSON calls and watches against real member processes."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Reads the Dockerfile and the Kubernetes manifests."""
 
-from __future__ import annotations
-
 import http.client
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Configures real members that run `trioetcd join`."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The image has only the blocks that the kernel has sent to the device, so a copy 
 reorders or tears the writes in its own cache is not modeled.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ checks the same on virtual time, where the load costs no CPU.
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Runs an operator's commands on real members, and reads their state."""
 
-from __future__ import annotations
-
 import subprocess
 
 import trio

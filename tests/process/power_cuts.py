@@ -5,8 +5,6 @@ created, in a private namespace. As a control, one member runs with --unsafe-no-
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Puts real members under load, and waits for their progress."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

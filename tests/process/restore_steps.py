@@ -1,7 +1,5 @@
 """Interrupts `trioetcd restore`, and the start that completes it, before each change of a name and each sync."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import shutil

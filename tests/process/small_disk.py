@@ -1,7 +1,5 @@
 """A small disk that a test can fill."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

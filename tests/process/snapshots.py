@@ -1,7 +1,5 @@
 """Saves a real member's snapshot."""
 
-from __future__ import annotations
-
 import base64
 import json
 from hashlib import sha256

@@ -5,8 +5,6 @@ backups and restarts. The first member runs without a restart until the end, so 
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Stalls the disk of a real member."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import contextmanager

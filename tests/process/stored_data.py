@@ -1,7 +1,5 @@
 """Steps that write and read the data of the upgrade tests, on a real member of any release."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

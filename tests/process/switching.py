@@ -1,7 +1,5 @@
 """Runs commands on etcd's data, and switches a member to trioetcd."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from click.testing import CliRunner, Result

@@ -1,7 +1,5 @@
 """A snapshot is saved over HTTP, restored by the command, and served by a new member."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

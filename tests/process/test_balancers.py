@@ -1,7 +1,5 @@
 """A watch, a mirror, a lock and a registration outlast restarts and partitions behind a real nginx and HAProxy."""
 
-from __future__ import annotations
-
 import re
 import socket
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """etcd and trioetcd behave the same with the sample configuration, IPv6, Unix sockets and systemd."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """Three real members under load: killed in turn, one down until it needs a snapshot, and all killed together."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A short run of `fault_run`, and a check that its Porcupine model rejects wrong histories."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

@@ -1,7 +1,5 @@
 """A real firewall drops the packets to one member's peer port, in a network namespace of the test."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Three real members on small file systems, which are filled, freed and filled again."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

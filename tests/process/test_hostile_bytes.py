@@ -1,7 +1,5 @@
 """A real member survives seeded garbage on both ports, and leaks no memory or sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Failure cases of `trioetcd join`. test_operating_page covers the successful case."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ This module plays the kubelet. The command, environment, user, paths, ports, pro
 the Dockerfile's, unchanged. Only the program comes from this work tree instead of an image.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 No container runs: the test reports each Pod's readiness, as a kubelet would.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

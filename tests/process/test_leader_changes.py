@@ -1,7 +1,5 @@
 """The logs of three real members show why the leader changed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Long leases on real members, and their checkpoints on the way to and from etcd."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Real members on file systems that lack `fallocate` or `flock`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

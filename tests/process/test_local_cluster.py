@@ -1,7 +1,5 @@
 """`trioetcd cluster` runs real members in a directory, and stops them when it exits."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Follows the remedies that need a real process: its limits, its mounts, its flags and etcd's tools."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

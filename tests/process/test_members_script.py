@@ -1,7 +1,5 @@
 """Paths of contrib/kubernetes/members.sh that `python -m tests kubelet` does not take, with a stand-in for kubectl."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

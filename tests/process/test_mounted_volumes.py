@@ -1,7 +1,5 @@
 """Real members with the image's variables, and with volumes mounted in a private namespace."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Starts that could split a cluster, with real processes, the real `etcdutl`, and the offline commands."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Real members whose certificates are refused or revoked, and what `auth enable` leaves open."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

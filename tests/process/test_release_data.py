@@ -1,7 +1,5 @@
 """The data directories and snapshots that each release wrote open whole, on real members."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """A SIGTERM that is delivered again, at any point of a command's shutdown, does not cut it short."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

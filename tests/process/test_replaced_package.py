@@ -1,7 +1,5 @@
 """A running member does not read its package again, so an upgrade may replace that before the restart."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Switching between a real etcd and trioetcd loses no acknowledged write."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

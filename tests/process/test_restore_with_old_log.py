@@ -1,7 +1,5 @@
 """A member refuses a WAL from before its restore, and accepts the directories that earlier releases created."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

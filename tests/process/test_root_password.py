@@ -1,7 +1,5 @@
 """Real members that are founded with a root password."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

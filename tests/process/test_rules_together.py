@@ -1,7 +1,5 @@
 """Automatic compaction, `undo`, `trioetcd restore` and revoked watches, combined on real members."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

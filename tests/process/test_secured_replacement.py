@@ -1,7 +1,5 @@
 """A new host that has the tutorial's environment file joins a cluster with mutual TLS and authentication."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

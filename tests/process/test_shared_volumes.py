@@ -1,7 +1,5 @@
 """Data directories whose files belong to another user."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -1,7 +1,5 @@
 """A copy of a data directory that is started with the original's --wal-dir."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 

@@ -1,7 +1,5 @@
 """A table is truncated under a running member, so that reading it raises SIGBUS."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

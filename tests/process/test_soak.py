@@ -1,7 +1,5 @@
 """A short run of `soak`, and a check that it notices growth."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.process import soak

@@ -1,7 +1,5 @@
 """A real member whose fsync calls do not return."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Watches and mirrors of every client notice a stall behind a real nginx and Traefik, which answer pings themselves."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

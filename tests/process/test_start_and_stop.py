@@ -1,7 +1,5 @@
 """Startup and shutdown of real processes: exit codes, one-line errors, and no start with silently empty state."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal

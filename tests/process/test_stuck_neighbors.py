@@ -1,7 +1,5 @@
 """A member keeps serving when a monitor leaks connections or a log collector stops reading."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """Follows the remedies that change the machine: its hard limits, kernel parameters, systemd units and clock."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Starts and restarts real members as other releases."""
 
-from __future__ import annotations
-
 import contextlib
 
 from tests.harness.servers import Server

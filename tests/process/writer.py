@@ -1,7 +1,5 @@
 """Writes in the background during a test, and records the acknowledged writes."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Self

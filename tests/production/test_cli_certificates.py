@@ -1,7 +1,5 @@
 """Self-signed certificates are reused across restarts and renewed after they expire."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The memory limit and usage that a real member reads."""
 
-from __future__ import annotations
-
 import mmap
 import os
 

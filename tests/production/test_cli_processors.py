@@ -1,7 +1,5 @@
 """CPU quotas are detected in cgroup v1 and v2, on the process's own group or an ancestor."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs every test of a module that builds members twice: with and without pre-vote, the server's only switch."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.raft.helpers import TestMember

@@ -1,7 +1,5 @@
 """A forwarded proposal is appended only in its own term, at most once, and never after a later one."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.raft.helpers import TestGroup, TestMember

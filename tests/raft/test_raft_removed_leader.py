@@ -1,7 +1,5 @@
 """A leader that has been removed from its configuration but has not stepped down."""
 
-from __future__ import annotations
-
 from tests.raft.helpers import TestGroup, TestMember
 from trioetcd.raft import ConfChange, ConfChangeType, StateType
 

@@ -1,7 +1,5 @@
 """The core under faults: thousands of runs in which every rule holds, and planted bugs that violate them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The test tiers, and the direction of imports between the tests, the benchmarks and their harness."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Programs do not load slow modules that they rarely need, and the import graph has no cycles."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from graphlib import TopologicalSorter

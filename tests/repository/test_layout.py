@@ -1,7 +1,5 @@
 """`tests/` mirrors the source, so that the tests of a package are in the folder of its name."""
 
-from __future__ import annotations
-
 from tests.harness.servers import REPOSITORY
 
 SUITES = {

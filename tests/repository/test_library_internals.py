@@ -4,8 +4,6 @@ except pyOpenSSL and cryptography, and except Trio and freezegun, whose private 
 If one of these tests fails after an upgrade, adapt the module that it names before raising the bound.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import json

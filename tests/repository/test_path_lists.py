@@ -1,7 +1,5 @@
 """Lists that name source files by path or pattern. An entry that matches nothing would silently check nothing."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 

@@ -1,7 +1,5 @@
 """The command that runs the long checks covers all of them, fits into its time, resumes, and hides no failure."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

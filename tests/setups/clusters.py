@@ -1,7 +1,5 @@
 """The supported setups, and a real cluster in any of them. tests/DESIGN.md lists the same setups."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import socket

@@ -4,8 +4,6 @@ If a setup refuses a command, `Cell` checks the message, and root repeats the co
 therefore still runs.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ The tables start thousands of commands and members. A helper process imports the
 them. `multiprocessing` has such a server too, but its children import the main module, and cannot be given a stdin.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import json

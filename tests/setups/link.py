@@ -1,7 +1,5 @@
 """A TCP relay on loopback that delays and records the traffic to one port."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from queue import SimpleQueue

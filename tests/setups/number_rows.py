@@ -8,8 +8,6 @@ A row has four outcomes in that order. An outcome is a pattern for the output of
 - A value with which etcd's tools hang, panic or print nonsense is refused.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 INTEGERS = ("0", "-1", str(2**63 - 1), str(2**64 + 2))

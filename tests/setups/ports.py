@@ -1,7 +1,5 @@
 """Ports for the tables, which use thousands. In the harness's range, they could take those of a stopped member."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

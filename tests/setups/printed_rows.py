@@ -1,7 +1,5 @@
 """A row provokes some output in one setup, runs the commands and settings in it, and checks their results."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

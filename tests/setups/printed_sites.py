@@ -1,7 +1,5 @@
 """Finds the places in the source that print a `trioetcd` command. Docstrings, and so most help texts, do not count."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter

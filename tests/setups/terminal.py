@@ -4,8 +4,6 @@ A real shell splits and expands each line. `trioetcd` is a shell function that o
 launcher then runs. As in zsh, an unquoted pattern that matches no file is an error.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

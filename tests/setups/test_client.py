@@ -1,7 +1,5 @@
 """Every public operation of the client in every supported setup."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Every command in every supported setup: it works, or it is refused with a message that names the cause."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext, suppress
 

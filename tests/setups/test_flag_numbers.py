@@ -4,8 +4,6 @@ A row shows, for the four values of `number_rows.py`, whether the member starts 
 are etcd 3.7's, unless a comment says otherwise.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

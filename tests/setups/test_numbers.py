@@ -1,7 +1,5 @@
 """Zero, a negative and a huge value for every numeric flag and argument. `number_rows.py` has the outcomes."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

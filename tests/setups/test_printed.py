@@ -1,7 +1,5 @@
 """Every command and setting that the product prints works as printed, in every setup to which it applies."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A marker in every place that takes a secret must not reach any output, log, metric, trace or file, nor the wire."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import traceback

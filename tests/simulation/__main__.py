@@ -1,8 +1,6 @@
 """Run cluster simulations, and print a report or the commands that replay the failures."""
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import gc
 import secrets

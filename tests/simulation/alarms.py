@@ -1,7 +1,5 @@
 """The quota, operators' alarms and altered records, with the checks of what members conclude from them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import trio

@@ -1,7 +1,5 @@
 """Invariants and deadlines that are polled during traffic, because a restart or a pause would hide their violation."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 

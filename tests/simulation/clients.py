@@ -1,7 +1,5 @@
 """Connections over gRPC, JSON and the proxy. Every response is checked against the model when it arrives."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence

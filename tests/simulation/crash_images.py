@@ -4,8 +4,6 @@ A real crash costs a restart and an election, so a run has few. Copies cover man
 run has seldom seen.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from copy import copy

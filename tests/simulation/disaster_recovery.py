@@ -3,8 +3,6 @@
 All run on copies of a member's disk, and may lose power at any operation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

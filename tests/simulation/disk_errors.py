@@ -4,8 +4,6 @@ An error is raised wherever the real file system or LevelDB could raise it, in t
 tasks, because the WAL would otherwise stop the member before any other task has seen an error.
 """
 
-from __future__ import annotations
-
 import errno
 import inspect
 import os

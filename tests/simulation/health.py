@@ -1,7 +1,5 @@
 """Decides, from the injected faults and failed elections, whether a request had to succeed and how fast."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager

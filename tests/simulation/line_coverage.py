@@ -4,8 +4,6 @@ No member of a cluster counts the time for which it was stopped, so a few runs o
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import sys
 
 import coverage

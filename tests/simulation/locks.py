@@ -1,7 +1,5 @@
 """Locks and elections on one queue, with contenders that give up, lose their leases or call twice."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random

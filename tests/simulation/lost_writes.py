@@ -11,8 +11,6 @@ The test records the keys at every revision that the cluster still has, and chec
 4. The standby and the backup continue. The standby needs an operator only if it has lost writes.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """A simulated member whose disk and threads have realistic timing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

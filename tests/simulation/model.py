@@ -4,8 +4,6 @@ The model executes the committed log. That fixes the order that a linearizabilit
 every response can be compared with the model's as soon as it arrives.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable, Iterator

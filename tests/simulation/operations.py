@@ -1,7 +1,5 @@
 """Operator actions, and the faults that need the simulator's clients or network."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from contextlib import ExitStack, closing, suppress

@@ -1,7 +1,5 @@
 """A guest whose permissions change, and requests and tokens that must be refused."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random

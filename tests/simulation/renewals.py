@@ -1,7 +1,5 @@
 """Stalls disks beside a keep-alive stream that mixes a short, a long and an expired lease, as Go's client does."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from random import Random
 

@@ -1,7 +1,5 @@
 """Random key-value requests, chosen to be near the edges of the model's current state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import count, pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """One simulation: start a cluster, run the workload under the fault schedule, and check the final state."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable

@@ -1,7 +1,5 @@
 """Compares a state machine with the model at the same log entry."""
 
-from __future__ import annotations
-
 from tests.simulation.model import Checkpoint, Model
 from trioetcd.api import messages as m
 from trioetcd.scheduling.slicing import UNLIMITED

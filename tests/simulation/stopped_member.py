@@ -7,8 +7,6 @@ No lease may expire before its TTL has passed since its last acknowledged renewa
 its file, the first read of a run must not find a lease that is overdue.
 """
 
-from __future__ import annotations
-
 import errno
 from collections import Counter
 from contextlib import suppress

@@ -4,8 +4,6 @@ Client connections run through the production `LeanSocketStream` and `EpollReade
 they are on a real socket.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import select

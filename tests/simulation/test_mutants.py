@@ -1,7 +1,5 @@
 """The search for a planted bug is limited by seeds, so its verdict does not depend on the speed of the host."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

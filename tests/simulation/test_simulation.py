@@ -1,7 +1,5 @@
 """A few simulator seeds, and checks of the simulator itself. `make simulate` and `make mutants` run much longer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pkgutil import resolve_name
 from types import SimpleNamespace

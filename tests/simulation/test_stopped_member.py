@@ -1,7 +1,5 @@
 """The simulation of a lone member that counts stopped time passes, and finds planted bugs."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.stopped_member import run_seed

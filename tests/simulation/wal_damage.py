@@ -4,8 +4,6 @@ Only the archive's reads are affected. Damage in the files themselves would also
 `tests/storage/wal/wal_model.py` covers.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Watchers that share streams, read slowly, start in the past, request progress, and move between members."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

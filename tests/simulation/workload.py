@@ -1,7 +1,5 @@
 """Random application traffic: key-value requests, Kubernetes-style transactions, leases, locks and permissions."""
 
-from __future__ import annotations
-
 from random import Random
 
 import trio

@@ -16,8 +16,6 @@ as a race only if the previous release has the worse outcome in one `--order`, a
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import gc
 import os

@@ -4,8 +4,6 @@ The members of a founded cluster are interchangeable, so ordered states cover ev
 special, as the founder or the member of an earlier release, a suite exists for each of its three positions.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from itertools import product
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Clients that write to and read from each member separately, and record what they see."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs a cluster once, and keeps the disks and snapshots from which every directory state is made."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from pathlib import Path

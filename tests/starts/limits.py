@@ -1,7 +1,5 @@
 """The combinations in which clients may miss a write or see two clusters, as IDENTITY.md lists them."""
 
-from __future__ import annotations
-
 from tests.starts.cases import FORCED, LONE, RESTORED, Past, State, cases_of
 from tests.starts.promise import VIOLATIONS, Verdict, verdicts_in
 

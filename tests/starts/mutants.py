@@ -5,8 +5,6 @@ unless the subset finds every bug. A bug that changes no cell takes as long as t
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

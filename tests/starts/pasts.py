@@ -1,7 +1,5 @@
 """The ways in which a cluster of three can come to be. Only one that has grown has other flags than at first."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from dataclasses import replace
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Bugs in the identity rules, which `mutants.py` plants. Each `test` is the suite whose cases are tried first."""
 
-from __future__ import annotations
-
 from tests.simulation.planted_bugs import Bug
 
 

@@ -1,7 +1,5 @@
 """Every way to give a restore the flags that identify a member, and the distinct directories that result."""
 
-from __future__ import annotations
-
 from enum import Enum
 from itertools import product
 from typing import NamedTuple

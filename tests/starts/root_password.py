@@ -1,7 +1,5 @@
 """Repeats the cases that have wiped members in a cluster whose members all have an initial root password."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from functools import partial
 from unittest.mock import patch

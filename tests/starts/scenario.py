@@ -12,8 +12,6 @@ Clients write and read after each of these steps too. If a member has not yet re
 for the minute that the promise allows, and do so again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import replace

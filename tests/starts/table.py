@@ -1,7 +1,5 @@
 """Reads and writes `outcomes.txt`, a grid for each suite. A row is the first two states, and a column the third."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from itertools import product

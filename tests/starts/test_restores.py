@@ -1,7 +1,5 @@
 """The restores that the enumeration generates are those that the real commands accept."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """What a partial run of the enumeration compares and records. Stand-ins supply the cells."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

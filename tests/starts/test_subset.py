@@ -1,7 +1,5 @@
 """The subset of the starts that a release runs, and the planted bugs that measure it."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 
 import pytest

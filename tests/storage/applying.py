@@ -1,7 +1,5 @@
 """Helpers that apply requests to a state machine as log entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from trioetcd.api import messages as m

@@ -6,8 +6,6 @@ A member that finds a damaged file must either refuse to start, with a message t
 serve every acknowledged key.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shutil

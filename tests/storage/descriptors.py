@@ -1,7 +1,5 @@
 """Observes what is done with file descriptors, on Linux and on macOS."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sys

@@ -1,7 +1,5 @@
 """A member with one damaged file either names it and exits, or serves all data. `damage.py` can try every byte."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Data directories that `write_earlier_data.py` created with earlier releases open without data loss."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Snapshot files in the legacy format: their contents, and the rejection of other files."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 

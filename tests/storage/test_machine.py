@@ -1,7 +1,5 @@
 """The state machine: one write per batch, rejected requests, leases, alarms and restarts."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Sequence
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Membership: etcd's IDs, its rules for changes, and persistence."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.api.errors import ApiError, ErrorKind

@@ -1,7 +1,5 @@
 """Changing one key never moves all the others. The tests measure allocations, which are more exact than time."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections import Counter
 from zlib import crc32

@@ -1,7 +1,5 @@
 """Recovery selects the newest intact snapshot file with a WAL marker, after corruption and after crashes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

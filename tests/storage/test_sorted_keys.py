@@ -1,7 +1,5 @@
 """`SortedKeys` behaves like a sorted list while its parts are split, merged and shared."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from random import Random
 

@@ -3,8 +3,6 @@
 `Path.glob` hides all errors, such as missing permissions or a lack of file descriptors.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

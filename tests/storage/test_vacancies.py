@@ -1,7 +1,5 @@
 """The record of an interrupted replacement."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

@@ -6,8 +6,6 @@ The directory is in the state that `kill -9` leaves: data in tables and in Level
 segments, and entries after the snapshot. `told.json` in the archive holds the member's responses for that data.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -5,8 +5,6 @@ The two runs of a seed draw the same plan, but their latencies and elections dif
 numbers. Each observation therefore states how far its time may differ.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ They use the client's defaults. Each one runs for `SECONDS` inside `faults`, and
 wrong. It returns how many of its operations have taken effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from itertools import count

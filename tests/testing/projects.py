@@ -1,7 +1,5 @@
 """Runs pytest in a folder that stands for a user's project."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Clients see the same from `advance` as from sleeping, and this comparison notices bugs in the skipping."""
 
-from __future__ import annotations
-
 import math
 from functools import cache
 from typing import Any

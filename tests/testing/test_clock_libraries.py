@@ -1,7 +1,5 @@
 """Libraries that read the clocks themselves behave on virtual time as their manuals say they do on real time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import UTC, datetime

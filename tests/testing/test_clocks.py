@@ -1,7 +1,5 @@
 """The clocks and UUIDs that a program sees on virtual time, and that everyone else keeps."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import copy

@@ -1,7 +1,5 @@
 """The simulated cluster is ready when its block starts, and its threads behave as real ones do."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Only the first test on virtual time searches the heap, unless a clock has a new holder."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Routine timers fire on time, unless a simulated member holds them."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

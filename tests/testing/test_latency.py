@@ -1,7 +1,5 @@
 """The `latency` option of the fixtures."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

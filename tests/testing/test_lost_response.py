@@ -1,7 +1,5 @@
 """`lose_response`: a write is applied once, and its client gets a broken connection."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from http.client import HTTPConnection

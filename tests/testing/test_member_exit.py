@@ -1,7 +1,5 @@
 """Calls that coincide with the exit of an in-memory member, or with the closing of their client."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

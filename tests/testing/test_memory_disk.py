@@ -1,7 +1,5 @@
 """The in-memory disk loses data and fails as real disks do."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from random import Random

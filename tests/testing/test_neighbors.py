@@ -1,7 +1,5 @@
 """The fixtures in a test that also has other threads and processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

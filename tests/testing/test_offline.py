@@ -1,7 +1,5 @@
 """A test on virtual time cannot reach a real server. Here, listeners on loopback stand for those."""
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

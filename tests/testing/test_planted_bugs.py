@@ -1,7 +1,5 @@
 """The default `random_faults()` finds common bugs in a few seeds, and correct programs pass."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

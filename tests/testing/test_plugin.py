@@ -1,7 +1,5 @@
 """The faults of the pytest fixtures, and what the plugin reports."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`virtual_etcd` runs its tests itself, even where anyio's plugin would like to."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

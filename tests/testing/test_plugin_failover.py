@@ -1,7 +1,5 @@
 """The first failover test that users of the plugin write."""
 
-from __future__ import annotations
-
 import pytest
 
 

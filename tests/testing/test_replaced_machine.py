@@ -1,7 +1,5 @@
 """The fixtures in a test that has replaced parts of the machine: its files, clocks or platform."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """What pytest prints after a failure on virtual time, and what the failure leaves behind."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """When `advance` skips, what ends a skip, and how skipped time counts toward a test's time limit."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

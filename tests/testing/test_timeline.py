@@ -1,7 +1,5 @@
 """A failure's report shows the faults and the program's log records in one order."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

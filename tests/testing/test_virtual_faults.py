@@ -1,7 +1,5 @@
 """The fault methods of the fixtures, with extreme values and changed memberships."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The doubling delay that retries share."""
 
-from __future__ import annotations
-
 from trioetcd.util.delays import DoublingDelay
 
 

@@ -1,7 +1,5 @@
 """Unwrapping the exception groups that nurseries raise."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

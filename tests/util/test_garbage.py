@@ -1,7 +1,5 @@
 """Full garbage collections are deferred while a large heap is stable."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Plain JSON: the cases in which msgspec differs from what callers expect."""
 
-from __future__ import annotations
-
 import json
 from http import HTTPStatus
 

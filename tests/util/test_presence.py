@@ -1,7 +1,5 @@
 """The queries of `trioetcd.util.file_checks` agree with the standard library, except that they raise errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Compiles codec functions from source code generated for each message class."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The table of etcd's v3 RPCs and trioetcd's Standby RPC, from which the front ends build their routes."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m

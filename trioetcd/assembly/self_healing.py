@@ -1,7 +1,5 @@
 """Constructs the parts of a running member that `--auto-replace` enables."""
 
-from __future__ import annotations
-
 import trio
 
 from trioetcd.config import MemberConfig

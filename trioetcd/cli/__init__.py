@@ -8,8 +8,6 @@ support them.
 Commands parse flags and print results. Work that has another use belongs in the lower packages.
 """
 
-from __future__ import annotations
-
 from trioetcd.cli.main import main
 
 __all__ = ["main"]

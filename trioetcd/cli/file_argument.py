@@ -1,7 +1,5 @@
 """Keeps `./-`, which names a file, apart from `-`, which means a standard stream. `Path` would make them equal."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Remedies for flags that other tools have. The flag with the most similar spelling would do something else."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from typing import Final
 

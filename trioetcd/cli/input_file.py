@@ -1,7 +1,5 @@
 """Lets a pipe, such as the shell's `<(...)`, stand in for a file that a command reads more than once."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -4,8 +4,6 @@ Server commands use etcd's exit codes: 0 for a clean shutdown, 1 for a configura
 error. Client commands use etcdctl's exit codes (`ctl/exits.py`).
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import sys

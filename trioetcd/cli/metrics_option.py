@@ -1,7 +1,5 @@
 """The flag that starts `status_server.py`. It is separate, because a command's help must not load that server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

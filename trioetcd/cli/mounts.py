@@ -1,7 +1,5 @@
 """Tells a container's volumes from its own file system, which is deleted with it."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Collection, Iterator

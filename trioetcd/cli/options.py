@@ -1,7 +1,5 @@
 """Exposes the server flags as click options with Go's syntax: one or two dashes, `--flag value` or `--flag=value`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any, Final

@@ -4,8 +4,6 @@ The error gives a command instead of unpacking the file. An archive may hold sev
 which disk has space for the result.
 """
 
-from __future__ import annotations
-
 import shlex
 from itertools import count
 from pathlib import Path

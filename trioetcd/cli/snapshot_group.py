@@ -1,7 +1,5 @@
 """The `snapshot` command group, which joins a client command and two offline commands."""
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `/metrics` and `/health` endpoints of `backup run`, `standby follow` and `snapshot save --every`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The destination and key options that `backup` and `snapshot save` share."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

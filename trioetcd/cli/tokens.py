@@ -1,7 +1,5 @@
 """Splits a command line into flags and arguments by Go's rules, before click parses it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Connection settings from the `ETCDCTL_*` environment variables, with the meaning that they have for etcdctl."""
 
-from __future__ import annotations
-
 import os
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Outcomes that one thread sets and other threads or event loops wait for."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -6,8 +6,6 @@ strings to a `MemberConfig`, which `member` defines and validates. `url` and `va
 Read `member.py` first, because the rest of the server sees only its result.
 """
 
-from __future__ import annotations
-
 from trioetcd.config.errors import (
     ConfigError,
     StartRefused,

@@ -13,8 +13,6 @@ command, a bar precedes any arguments that it needs on a line of its own, but th
 template has this syntax. Splitting the finished sentence instead would let a path or a peer's name pose as a step.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -31,7 +29,7 @@ class _Command(NamedTuple):
     arguments: str
 
 
-_Part = str | _Joint | _Command
+type _Part = str | _Joint | _Command
 
 
 class Advice(str):

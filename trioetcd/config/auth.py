@@ -5,8 +5,6 @@ jwt,sign-method=RS256,priv-key=FILE,...    signed tokens; also accepts pub-key=F
 (empty)                                    no tokens, so no user can log in with a password
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -41,7 +39,7 @@ class JwtTokens(NamedTuple):
     ttl_seconds: float
 
 
-TokenConfig = SimpleTokens | NoTokens | JwtTokens
+type TokenConfig = SimpleTokens | NoTokens | JwtTokens
 SIMPLE: Final = SimpleTokens()
 
 

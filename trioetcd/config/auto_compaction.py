@@ -7,8 +7,6 @@ revision   1000          the last 1000 revisions
 either     0             everything; automatic compaction is disabled
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError
@@ -32,7 +30,7 @@ class RevisionCompaction(NamedTuple):
     revisions: int
 
 
-AutoCompaction = PeriodicCompaction | RevisionCompaction
+type AutoCompaction = PeriodicCompaction | RevisionCompaction
 
 
 def parse_auto_compaction(mode: str, retention: str) -> AutoCompaction | None:

@@ -8,8 +8,6 @@ An entry has any of `calls-per-second`, `watchers`, `connections` and `blocked`.
 YAML would read them as numbers or booleans. Unknown keys are errors, because a misspelled limit would do nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from ipaddress import IPv6Network, ip_network

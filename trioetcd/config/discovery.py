@@ -1,7 +1,5 @@
 """Configuration for discovering the initial cluster through DNS or another cluster."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from ipaddress import ip_address
 from math import inf
@@ -46,7 +44,7 @@ class KeyDiscovery(NamedTuple):
     verifies: bool = True
 
 
-Discovery = SrvDiscovery | KeyDiscovery
+type Discovery = SrvDiscovery | KeyDiscovery
 
 
 def discovery_of(settings: Settings) -> Discovery | None:

@@ -1,7 +1,5 @@
 """Errors that prevent a member from starting."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

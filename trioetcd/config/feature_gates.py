@@ -1,7 +1,5 @@
 """Parses `--feature-gates=Name=true,...`, which replaced several experimental flags in etcd 3.6."""
 
-from __future__ import annotations
-
 from difflib import get_close_matches
 from typing import Final
 

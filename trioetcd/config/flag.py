@@ -1,7 +1,5 @@
 """The definition of a `trioetcd serve` flag: its name, type and support status."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 They match no flag, so they also apply with `--config-file`, and under each of the program's names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Converts Python keyword arguments to flags, so that they are validated as in `trioetcd serve`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from difflib import get_close_matches

@@ -1,7 +1,5 @@
 """Log rotation settings."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from trioetcd.config.errors import ConfigError

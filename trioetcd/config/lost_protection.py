@@ -5,8 +5,6 @@ that is worth only a warning: the file may protect the listener in its own way, 
 TLS. So the settings in effect are compared with those that would result if the ignored ones counted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple

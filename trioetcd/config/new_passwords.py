@@ -1,7 +1,5 @@
 """Reads a password that is about to be set. The errors start with `origin`, and never contain the password."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Hides the passwords in flags, for logs, error messages and debug pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

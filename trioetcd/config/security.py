@@ -1,7 +1,5 @@
 """Builds the client and peer `TlsConfig` from settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from trioetcd.config.errors import ConfigError

@@ -1,7 +1,5 @@
 """Distributed tracing settings."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

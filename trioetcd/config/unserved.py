@@ -4,8 +4,6 @@ A flag is rejected if ignoring it would change behavior that the operator relies
 warning. A flag set to its default is accepted silently, because configuration files often list defaults.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

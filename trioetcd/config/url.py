@@ -1,7 +1,5 @@
 """Member URLs in etcd's flag syntax: `scheme://host:port`, or `unix://path` for a Unix socket."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

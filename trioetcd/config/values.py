@@ -1,7 +1,5 @@
 """Parses flag values using Go's syntax for integers, booleans and durations."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Reads YAML files as people save them, into nodes that keep their text and line numbers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress

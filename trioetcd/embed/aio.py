@@ -1,7 +1,5 @@
 """Run a durable etcd member in a background thread of an asyncio program: `async with embed("data") as client`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial

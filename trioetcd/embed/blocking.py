@@ -1,7 +1,5 @@
 """Run a durable etcd member in a background thread of a synchronous program: `with embed("data") as client`."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from contextlib import AbstractContextManager
 from os import PathLike

@@ -4,8 +4,6 @@ Like etcd, a member ignores the bootstrap settings once it has data. An embedded
 cluster of one, which would then keep serving, and granting locks, beside the cluster that its peers form.
 """
 
-from __future__ import annotations
-
 from trioetcd.config import MemberConfig, StartRefused, urls_overlap
 from trioetcd.node.startup.directory import Recovered
 from trioetcd.node.startup.initial_cluster import initial_members

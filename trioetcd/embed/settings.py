@@ -1,7 +1,5 @@
 """The defaults and restrictions for the settings of an embedded member."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final

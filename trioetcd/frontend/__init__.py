@@ -7,8 +7,6 @@ has one response, and `pump.py` runs a stream.
 Read DESIGN.md, and then `unary_calls.py`. `v2/` and `ui/` are optional features.
 """
 
-from __future__ import annotations
-
 from trioetcd.frontend.http.response_headers import Cors
 from trioetcd.frontend.http.routes import Routes, build_routes
 from trioetcd.frontend.listener import ClientListener

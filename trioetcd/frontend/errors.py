@@ -1,7 +1,5 @@
 """Errors raised by the front end itself. Their messages match etcd's on every transport."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Limits the concurrency and memory of decoding large requests, since 2 MB can produce a million objects."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Generator
 from contextlib import closing

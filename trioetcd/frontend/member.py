@@ -1,7 +1,5 @@
 """The interface between the front end and its member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Extracts call metadata from HTTP headers: the token, timeout and leader requirement."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

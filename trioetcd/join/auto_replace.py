@@ -20,8 +20,6 @@ twin cluster, where it would remove the member that has the same peer URL.
 The empty directory never votes or acknowledges under an ID that has done so before, so Raft's guarantees hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Runs a member that adds itself as a learner, starts, and requests its own promotion."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager

@@ -4,8 +4,6 @@ The steps are idempotent, so `trioetcd join` and `trioetcd member replace` can b
 concurrently for the same member.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -26,7 +24,7 @@ RETRY_SECONDS: Final = 1.0
 OUTAGE_SECONDS_MAX: Final = 60.0
 """Limits a removal and the addition that may follow it, because the removed member may be the only endpoint."""
 
-Report = Callable[[str], None]
+type Report = Callable[[str], None]
 """A progress callback. It may be called repeatedly with the same message."""
 
 _NOT_READY: Final = frozenset(

@@ -1,7 +1,5 @@
 """Answers health probes while a member waits to be replaced, so that its supervisor does not kill it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial

@@ -9,8 +9,6 @@ default a cluster has room for only one.
 Progress is read from the member list, so an interrupted replacement continues when it is run again.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
 
@@ -34,7 +32,7 @@ from trioetcd.join.membership import (
     remove,
 )
 
-IsRunning = Callable[[m.Member], Awaitable[bool]]
+type IsRunning = Callable[[m.Member], Awaitable[bool]]
 
 
 class UnknownMember(ChangeRefused):

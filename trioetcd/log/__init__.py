@@ -9,8 +9,6 @@ call. Write errors, such as a full disk or a closed pipe, are counted instead of
 member.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import select
@@ -30,7 +28,7 @@ from trioetcd.util import json_text
 
 __all__ = ["LogSink", "Logger", "Throttle", "make_logger", "null_logger", "open_file", "open_sink"]
 
-_Processor = Callable[[Any, str, MutableMapping[str, Any]], Any]
+type _Processor = Callable[[Any, str, MutableMapping[str, Any]], Any]
 
 
 class Logger(Protocol):

@@ -4,8 +4,6 @@ Making the descriptor non-blocking is no alternative: the flag is shared with ev
 terminal, and it has no effect on files.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each entry is one datagram of fields. A field is either `NAME=value`, or the nam
 value that may span several lines.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import Final

@@ -8,8 +8,6 @@ Each member has its own registry, so several members can share a process.
 Read `source.py` first, and then `families.py`, which gives each value its name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

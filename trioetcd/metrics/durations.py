@@ -4,8 +4,6 @@ Some are recorded for every request, where prometheus_client's `observe` would c
 is one binary search and two additions.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping

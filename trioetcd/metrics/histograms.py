@@ -4,8 +4,6 @@ The text is formatted directly. There are about a thousand lines, and prometheus
 several times as long.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

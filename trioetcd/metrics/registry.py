@@ -1,7 +1,5 @@
 """Collects and renders a member's metrics using prometheus_client."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -5,8 +5,6 @@ is exposed from startup, which amounts to about 900 lines. Their prefixes are re
 prometheus_client would block the event loop for about 9 ms per scrape.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import cache
@@ -47,7 +45,7 @@ _HELP: Final = {
 }
 
 
-CallStart = tuple[float, str]
+type CallStart = tuple[float, str]
 """The time at which a call started, and its user at that time."""
 
 

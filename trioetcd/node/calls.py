@@ -5,8 +5,6 @@ into synchronous steps before and after the wait lets a front end run it inline,
 loop iterations and a deep await chain. `run_two_steps` runs the same two steps as a coroutine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Never, Protocol, TypeVar, cast
 

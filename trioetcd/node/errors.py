@@ -5,8 +5,6 @@ client that retries a request that triggers a bug would stop one member after an
 the other tasks.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from trioetcd.raft.errors import RaftInvariantError

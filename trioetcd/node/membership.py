@@ -1,7 +1,5 @@
 """The running member's view of its peers and its own role in the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import trio

@@ -10,8 +10,6 @@ changed, so all tasks that read or change the state are cancelled immediately. T
 which fails every health check. A leader then hands over leadership, and the member raises the first failure.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -30,7 +28,7 @@ from trioetcd.storage.engine import EngineClosed
 from trioetcd.storage.unloaded import StoreUnloaded
 from trioetcd.util.error_groups import leaves
 
-Run = Callable[..., Awaitable[None]]
+type Run = Callable[..., Awaitable[None]]
 """A component's `run` method, suitable for `nursery.start`."""
 
 RESTART_SECONDS: Final = 1.0

@@ -4,8 +4,6 @@ Each rule returns a `Refusal` or None. Version and cluster ID are checked first,
 learn nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
@@ -39,7 +37,7 @@ REMOVED_SENDER: Final = "removed member"
 REMOVED_PIPELINE_SENDER: Final = "cannot process message from removed member"
 UNKNOWN_SENDER: Final = "error sender not found"
 
-Rule = Callable[[PeerHeaders, PeerIdentity, Membership], Refusal | None]
+type Rule = Callable[[PeerHeaders, PeerIdentity, Membership], Refusal | None]
 
 
 def check_version(request: PeerHeaders, local: PeerIdentity, _: Membership) -> Refusal | None:

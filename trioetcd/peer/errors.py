@@ -1,7 +1,5 @@
 """Peer communication errors. All are expected in normal operation and are handled by retrying."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 import trio

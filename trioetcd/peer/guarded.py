@@ -1,7 +1,5 @@
 """A stream wrapper that adds I/O timeouts, and can cancel a scope when the stream ends."""
 
-from __future__ import annotations
-
 import math
 from typing import Protocol, runtime_checkable
 

@@ -3,8 +3,6 @@
 An HTTP/1.1 connection carries one call at a time, so calls that overlap need several connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Validates each decoded peer message before it reaches the Raft core."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from trioetcd.log import Logger, Throttle

@@ -1,7 +1,5 @@
 """A bounded queue of outgoing messages, with non-blocking puts and batched takes."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import Final

@@ -1,7 +1,5 @@
 """Converts per-peer counters into metrics and v2 statistics."""
 
-from __future__ import annotations
-
 from trioetcd.metrics import PeerMetrics
 from trioetcd.node.v2.stats import FollowerStats
 from trioetcd.peer.transport import Transport

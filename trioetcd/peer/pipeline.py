@@ -5,8 +5,6 @@ proposal or an append that arrives out of order, so those are posted by a single
 and valid in any order. They have their own workers, so that heartbeats and votes never wait behind entries.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

@@ -1,7 +1,5 @@
 """Accepts connections at the peer URLs, and passes each request to its route. `listener.py` has the routes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -53,7 +51,7 @@ class Reply(NamedTuple):
     headers: tuple[tuple[bytes, bytes], ...] = ()
 
 
-Serve = Callable[[Exchange], Awaitable[Reply | None]]
+type Serve = Callable[[Exchange], Awaitable[Reply | None]]
 
 
 class PeerRoute(NamedTuple):

@@ -3,8 +3,6 @@
 Metrics and tests read `PeerCounters`. The node reads `node.protocols.PeerStatus`.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from dataclasses import dataclass, field, replace

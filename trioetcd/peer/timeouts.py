@@ -1,7 +1,5 @@
 """Network timeouts between members. They grow with the election timeout, which operators raise on slow networks."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from trioetcd.config import MemberConfig

@@ -1,7 +1,5 @@
 """The peer transport: routes Raft messages and keeps connections in sync with the membership."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Sequence
 from typing import Final

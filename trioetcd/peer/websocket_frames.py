@@ -9,8 +9,6 @@ frames, and took a tenth of all the work of a write. A peer stream has none of t
 are sent unfragmented, but a proxy may fragment them.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

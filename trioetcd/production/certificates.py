@@ -1,7 +1,5 @@
 """Builds a member's TLS servers and client from its configuration, generating certificates if requested."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Finds the cgroups whose limits apply to this process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

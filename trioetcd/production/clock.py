@@ -1,7 +1,5 @@
 """The clock of a member's event loop."""
 
-from __future__ import annotations
-
 import time
 
 import trio

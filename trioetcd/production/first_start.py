@@ -1,7 +1,5 @@
 """Tells a first start from a restart, for the code that runs before the data directory is opened."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from trioetcd.config import StartRefused

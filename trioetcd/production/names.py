@@ -1,7 +1,5 @@
 """Hostname resolution using the system resolver."""
 
-from __future__ import annotations
-
 import socket
 
 from trioetcd.net.sockets.resolver import addresses_of

@@ -1,7 +1,5 @@
 """Detects CPU limits imposed by affinity or cgroup quotas."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

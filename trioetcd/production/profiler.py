@@ -4,8 +4,6 @@ The signal handler runs in the main thread between bytecodes, so it samples the 
 to the calling line, and idle time is not counted.
 """
 
-from __future__ import annotations
-
 import signal
 from collections import Counter
 from types import CodeType, FrameType

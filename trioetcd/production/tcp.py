@@ -1,7 +1,5 @@
 """Listening and dialing over TCP and Unix sockets, with optional TLS."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Sequence
@@ -18,7 +16,7 @@ from trioetcd.net.tls.server import TlsServer
 from trioetcd.production.unix_socket import UnixListener
 from trioetcd.util.host_names import to_dial
 
-Listener = trio.abc.Listener[trio.SocketStream]
+type Listener = trio.abc.Listener[trio.SocketStream]
 
 _BACKLOG: Final = 65_535
 """The kernel caps this at its configured maximum."""

@@ -1,7 +1,5 @@
 """Unix socket listeners for `unix://` URLs."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -4,8 +4,6 @@ Every write waits for this thread, so it must not queue behind password hashing 
 the cost of `trio.to_thread.run_sync`, which renames a thread twice per call and needs extra scheduler turns.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator

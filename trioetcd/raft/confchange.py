@@ -6,8 +6,6 @@ The server changes one member at a time, so `Changer.simple` is the part to read
 `enter_joint`, `leave_joint`, the outgoing voters and `learners_next`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar
 
@@ -24,7 +22,7 @@ from trioetcd.raft.types import (
 )
 
 ProgressMap = dict[int, Progress]
-Changed = tuple[Configuration, ProgressMap]
+type Changed = tuple[Configuration, ProgressMap]
 
 
 class Changer:

@@ -8,8 +8,6 @@ Empty input decodes to an empty ConfChangeV2, which a leader uses to leave a joi
 fields are skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import IntEnum
 

@@ -18,8 +18,6 @@ Handlers are functions that mutate a `Core` and queue messages on it. They use n
 from the injected `Randomness`.
 """
 
-from __future__ import annotations
-
 from trioetcd.raft.config import Config
 from trioetcd.raft.errors import RaftInvariantError
 from trioetcd.raft.events import ElectionEvent, EventKind

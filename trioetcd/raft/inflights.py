@@ -1,7 +1,5 @@
 """The sliding window of unacknowledged appends to a follower (thesis 10.2.2)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from trioetcd.raft.errors import RaftInvariantError

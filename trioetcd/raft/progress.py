@@ -24,8 +24,6 @@ While it probes, the entries between the two are not in flight, but unknown.
                                      +----------+
 """
 
-from __future__ import annotations
-
 from copy import copy
 from enum import IntEnum
 

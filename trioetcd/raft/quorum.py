@@ -6,8 +6,6 @@ A joint quorum (tests only) requires two majorities to agree. An empty voter set
 with one empty half behaves like the other half. In the server, the outgoing half is always empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum
 from typing import Final

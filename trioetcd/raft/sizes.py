@@ -5,8 +5,6 @@ The *payload* size counts only the data, so a size limit never rejects the empty
 joint configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import accumulate, takewhile
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Frozen views of a member's state, for metrics, status requests and tests."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from trioetcd.raft.core import Core

@@ -1,7 +1,5 @@
 """Message dispatch: check the term (thesis 3.3), then look up the handler by role and message type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from trioetcd.raft import (
@@ -20,7 +18,7 @@ from trioetcd.raft.core import Core
 from trioetcd.raft.events import EventKind
 from trioetcd.raft.types import NO_NODE, Message, MessageType, StateType
 
-Handler = Callable[[Core, Message], None]
+type Handler = Callable[[Core, Message], None]
 
 
 def ignore(_core: Core, _message: Message) -> None:

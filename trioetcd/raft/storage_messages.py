@@ -15,8 +15,6 @@ Because responses can be ignored, every append requests one while any entries ar
 entries itself. A term change always saves a hard state, so a valid response eventually arrives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from trioetcd.raft.core import Core

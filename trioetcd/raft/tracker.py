@@ -1,7 +1,5 @@
 """Tracks the active configuration, each member's progress, and the votes in the current election."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

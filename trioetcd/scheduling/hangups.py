@@ -6,8 +6,6 @@ half-closes, as `nc` does, looks the same and still expects its response. So a w
 happen immediately, and the code that would repeat it, or propose it after a delay, checks for a hang-up first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

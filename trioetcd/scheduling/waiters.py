@@ -1,7 +1,5 @@
 """Lightweight wait primitives for hot paths. Each costs one task wake-up, whereas a memory channel costs two."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import outcome

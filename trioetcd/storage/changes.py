@@ -4,8 +4,6 @@ A `Changes` batch is encoded as a msgpack map. Standby log entries and backup se
 a change to it needs a new request number and a new backup format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, Final, Protocol
 from zlib import crc32
@@ -22,8 +20,8 @@ _ENDED_LEASE_SECONDS: Final = 10
 """The TTL of a lease that ended in the source before its real TTL could be read."""
 _SHORT_RUN_KEYS: Final = 256
 
-_Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-_Key = Annotated[bytes, msgspec.Meta(min_length=1)]
+type _Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
+type _Key = Annotated[bytes, msgspec.Meta(min_length=1)]
 
 
 class Diverged(Exception):

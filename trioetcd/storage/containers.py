@@ -8,13 +8,11 @@ Untracked lists. A list of keys or revisions cannot be part of a reference cycle
 it (30 ms for 800,000 keys). `PyObject_GC_UnTrack` hides such a list from the collector.
 """
 
-from __future__ import annotations
-
 import ctypes
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice, repeat
-from typing import Final, TypeVar
+from typing import Final
 
 from trioetcd.scheduling.slicing import Slices
 
@@ -22,15 +20,14 @@ _untrack = ctypes.pythonapi.PyObject_GC_UnTrack
 _untrack.argtypes = (ctypes.py_object,)
 _untrack.restype = None
 
-V = TypeVar("V")
 
 SHARDS: Final = 251  # 40,000 keys each at ten million keys
 _SPARSE_BYTES: Final = 128  # per key; a dict that has only grown uses less than half of that
 
-Shards = tuple[dict[bytes, V], ...]
+type Shards[V] = tuple[dict[bytes, V], ...]
 
 
-def empty_shards() -> Shards[V]:
+def empty_shards[V]() -> Shards[V]:
     return tuple(map(dict.copy, repeat({}, SHARDS)))
 
 

@@ -1,7 +1,5 @@
 """The replicated downgrade target. While it is set, members running the target version may join the cluster."""
 
-from __future__ import annotations
-
 from trioetcd.storage.engine import Reader
 from trioetcd.storage.internal_ops import DowngradeSet
 from trioetcd.storage.schema import META_DOWNGRADE

@@ -3,8 +3,6 @@
 The estimates match etcd's (server/etcdserver/quota.go), which include nested transactions since 3.5.33.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -7,8 +7,6 @@
 Verify a file with `summarize` before restoring it with `read_stream`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path

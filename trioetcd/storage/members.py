@@ -10,8 +10,6 @@ applied, and is rejected if a newer change exists.
 As in etcd, IDs are hashes of peer URLs, so the members of a new cluster compute the same IDs independently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from hashlib import sha1
 from typing import Final, NamedTuple

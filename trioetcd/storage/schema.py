@@ -20,8 +20,6 @@
 Integers are big-endian so that keys sort numerically. IDs are unsigned; lease IDs are stored modulo 2**64.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -13,8 +13,6 @@ belongs to an unfinished snapshot.
 Files are named `%016x-%016x.snap` (term and index), so they sort chronologically.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The base class for components of the replicated state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Self
 

@@ -4,8 +4,6 @@ Each entry becomes a `StateMachine` attribute. To add a component, add an entry 
 its prefixes in `schema.py` and its requests in `requests.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

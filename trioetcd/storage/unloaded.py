@@ -3,8 +3,6 @@
 Requests may be in the middle of reading them. Failing every access ensures that none takes the store to be empty.
 """
 
-from __future__ import annotations
-
 from typing import Any, Never
 
 from trioetcd.api.errors import ApiError, Code

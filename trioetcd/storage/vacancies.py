@@ -13,8 +13,6 @@ All other progress is kept where every release replicates it, in the successor's
 lower half and of the role to restore. Any other ID has such a checksum with a probability of 2**-31.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import sha256
 from typing import Final, NamedTuple

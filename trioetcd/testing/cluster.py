@@ -12,15 +12,13 @@ is simulated: machines (`testing.member`), disks (`testing.disk`, `testing.engin
 `simulation.simulate` also seeds the scheduler, which makes runs reproducible.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import trio
 
@@ -35,7 +33,6 @@ from trioetcd.testing.network import MemoryNetwork
 
 __all__ = ["MemoryCluster"]
 
-T = TypeVar("T")
 
 _PEER_PORT, _CLIENT_PORT = 2380, 2379
 _POLL_SECONDS = 0.05
@@ -261,7 +258,7 @@ class MemoryCluster:
         )
         return digests.popitem()[1]
 
-    async def wait_for(self, look: Callable[[], T | None], what: str, *, timeout_seconds: float = 30.0) -> T:
+    async def wait_for[T](self, look: Callable[[], T | None], what: str, *, timeout_seconds: float = 30.0) -> T:
         """Poll `look` every 50 ms and return its first truthy result. Raises AssertionError on timeout."""
         with trio.move_on_after(timeout_seconds):
             while not (seen := look()):  # noqa: ASYNC110 # an arbitrary condition has no event to wait for

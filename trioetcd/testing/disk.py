@@ -6,8 +6,6 @@ atomic, sectors are persisted in any order, and a file's data and its directory 
 a failed fsync, pages are marked clean even though they were never written.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterable, Iterator

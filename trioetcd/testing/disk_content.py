@@ -1,7 +1,5 @@
 """The content of a simulated disk: durable bytes, changes that were not synced, and the effect of a crash on them."""
 
-from __future__ import annotations
-
 from enum import Enum
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Lets the fixtures take the same settings as `embed`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping
 from dataclasses import fields

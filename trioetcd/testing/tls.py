@@ -1,7 +1,5 @@
 """The certificate of a `MemoryServer`, which serves as CA, server and client certificate."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 Neither library has an exception type for this mistake, so it is recognized by its message. A match only adds a note.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

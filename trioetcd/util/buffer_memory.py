@@ -8,8 +8,6 @@ Watchers and open streams last, unlike the contents of a buffer, so they have a 
 `node/space/memory_quota.py` explains both sizes. The leader applies its own share to its followers' entries.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

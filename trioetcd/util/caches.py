@@ -1,12 +1,8 @@
 """A cache for functions of an application's objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache, wraps
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class _Identity:
@@ -31,7 +27,7 @@ def is_hashable(value: object) -> bool:
     return True
 
 
-def lru_cache_of_any(size: int) -> Callable[[Callable[[Any], T]], Callable[[Any], T]]:
+def lru_cache_of_any[T](size: int) -> Callable[[Callable[[Any], T]], Callable[[Any], T]]:
     """Like `lru_cache`, but the argument may be unhashable, as `Annotated[int, {"unit": "s"}]` is.
 
     Such an argument is cached by identity, and separately, so that short-lived ones evict no others.

@@ -1,7 +1,5 @@
 """A delay that doubles after each failure."""
 
-from __future__ import annotations
-
 
 class DoublingDelay:
     """Starts at `first_seconds`, and doubles up to `seconds_max`.

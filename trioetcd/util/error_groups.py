@@ -1,7 +1,5 @@
 """Unwraps exception groups. Every nursery wraps its tasks' errors in one, even if only one task failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import cast
 

@@ -7,8 +7,6 @@ The standard library's queries cannot be used for that reason, and `tests/reposi
 `os.path.exists`, `glob`, `os.walk`, `resolve` and the queries of `Path` all hide errors.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -10,8 +10,6 @@ therefore due only after some 40 million new objects, and `FullCollections` defe
 and not growing.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Parses booleans and durations in the syntax of Go's command-line flags."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

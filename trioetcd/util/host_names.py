@@ -7,8 +7,6 @@
 A member's URLs keep their spelling, because member IDs are derived from it. Convert a host where it is used.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address

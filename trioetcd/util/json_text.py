@@ -1,7 +1,5 @@
 """Reads and writes plain JSON values with msgspec. etcd's messages have their own codec, `api.json_codec`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from enum import Enum

@@ -1,7 +1,5 @@
 """Runs a block until the program is told to stop."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -5,8 +5,6 @@ exception, as in `raise self.error`, the cycle keeps all their variables alive: 
 delete such a reference when its owner is finished. Where the owner has no such moment, store a copy and raise copies.
 """
 
-from __future__ import annotations
-
 
 def detached[Error: Exception](error: Error) -> Error:
     """Copy one of our own exceptions with its attributes, but without its traceback, cause and context."""

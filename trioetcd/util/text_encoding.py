@@ -1,7 +1,5 @@
 """Finds the encoding of text as people save it: UTF-8, perhaps with a byte order mark, or PowerShell's UTF-16."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

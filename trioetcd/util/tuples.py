@@ -1,7 +1,5 @@
 """Builds named tuples on hot paths."""
 
-from __future__ import annotations
-
 from typing import Final
 
 new_tuple: Final = tuple.__new__

@@ -3,8 +3,6 @@
 Each byte holds seven bits, least significant first. The high bit is set in every byte but the last.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _CACHED_MAX: Final = 16_384

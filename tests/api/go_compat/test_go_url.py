@@ -1,7 +1,5 @@
 """Peer URL parsing, checked against the URLs that etcd 3.5.1 stored or rejected."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.api.go_compat.url import BadPeerUrls, normalize_peer_url, normalize_peer_urls

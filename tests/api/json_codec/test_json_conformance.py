@@ -1,7 +1,5 @@
 """The JSON decoder rejects the same bodies as etcd 3.5.1's gateway. The error messages are our own."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import random

@@ -1,7 +1,5 @@
 """An example of each JSON decoding rule. The compiled and general decoders must always agree."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

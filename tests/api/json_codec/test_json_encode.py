@@ -1,7 +1,5 @@
 """The exact bytes of JSON-encoded responses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import combinations
 

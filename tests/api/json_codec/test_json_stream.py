@@ -1,7 +1,5 @@
 """Parsing a stream of JSON values that arrives in chunks."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.api import json_codec

@@ -1,7 +1,5 @@
 """An example of each rule of the protobuf wire format."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs every command in BACKUP.md against real processes."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """`backup list` and `backup log`, and the requests with which the commands read a bucket."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """The advice in the errors of the `backup` commands works in the state that printed it."""
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """`backup restore` to a named pipe, whose reader stops when the pipe is first closed."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

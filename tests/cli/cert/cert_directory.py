@@ -1,7 +1,5 @@
 """Runs `trioetcd cert` in this process, and reads the files that it wrote."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

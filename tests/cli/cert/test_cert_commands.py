@@ -1,7 +1,5 @@
 """`trioetcd cert`: its files, its refusals, and other programs that use the files."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

@@ -1,7 +1,5 @@
 """Under a CA with name constraints, `trioetcd cert` writes only certificates that clients accept."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_network

@@ -1,7 +1,5 @@
 """The commands that `trioetcd cert` suggests work as printed, and only on the directory that was given."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

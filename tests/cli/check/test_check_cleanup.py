@@ -1,7 +1,5 @@
 """The cleanup after `check perf` and `check datascale`, on a cluster that is slow to do it."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Writes lines as `import` does, through a client that a test can replace."""
 
-from __future__ import annotations
-
 from trioetcd.cli.ctl.key_reports import Tally
 from trioetcd.tools.keys.rules import Rules
 from trioetcd.tools.keys.writer import Writer

@@ -1,7 +1,5 @@
 """A command line that is probably a mistake changes nothing, except under the name `etcdctl`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Standard output, standard error and the exit status must be equal, except as lis
 docs/DIFFERENCES.md. Most commands do not depend on each other, so that their timeouts can overlap.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

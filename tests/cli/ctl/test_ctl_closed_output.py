@@ -1,7 +1,5 @@
 """Commands whose standard output is closed by its reader, is full, or was left non-blocking."""
 
-from __future__ import annotations
-
 import os
 import resource
 import select

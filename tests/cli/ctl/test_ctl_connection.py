@@ -1,7 +1,5 @@
 """How commands discover a cluster and authenticate to it."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Commands at an endpoint that is slow, frozen, a learner, or advertised without TLS."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

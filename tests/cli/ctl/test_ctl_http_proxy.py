@@ -1,7 +1,5 @@
 """`HTTPS_PROXY` and `NO_PROXY` apply under the name `etcdctl`, and otherwise only on request."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Commands as shell scripts use them: with pipes in place of files, and judged by their exit status."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

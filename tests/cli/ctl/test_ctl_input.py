@@ -1,7 +1,5 @@
 """What commands read from standard input, and what they must not take it for."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

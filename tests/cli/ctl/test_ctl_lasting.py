@@ -1,7 +1,5 @@
 """Long-running commands (watch, lock, elect, mirror, snapshot), run as processes and stopped by a signal."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """`lock NAME COMMAND`: every process of the command runs under the lock, and flags reach the right program."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

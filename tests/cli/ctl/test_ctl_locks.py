@@ -1,7 +1,5 @@
 """`locks` lists each lock's holder and then its waiters."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`make-mirror` against a destination that rejects writes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from unittest.mock import AsyncMock

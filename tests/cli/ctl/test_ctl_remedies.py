@@ -1,7 +1,5 @@
 """A command that is changed as its error or warning suggests does what was asked."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Running `member replace` again after an interruption, and how it finds out whether the old member runs."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The root role can be granted without being added."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cli.virtual_commands import open_world

@@ -1,7 +1,5 @@
 """Spellings in etcd's runbooks: a command's own flags before its name, and IPv4 addresses in brackets."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Commands and their deadlines, tested with a client that returns scripted responses."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`--sort-by` with a limit."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """As in etcdctl, --command-timeout does not end a command that runs until it is stopped."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """`put --ttl` and `lock --wait`, on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

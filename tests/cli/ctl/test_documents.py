@@ -1,7 +1,5 @@
 """The reader of the YAML and JSON files that `auth apply` and `import --format map` take."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

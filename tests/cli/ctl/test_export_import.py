@@ -1,7 +1,5 @@
 """`export` and `import` with many leases, short leases and a server's limits."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

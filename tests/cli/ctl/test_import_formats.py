@@ -1,7 +1,5 @@
 """`import` of etcdctl's dumps and of mappings."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

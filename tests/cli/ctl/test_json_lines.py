@@ -1,7 +1,5 @@
 """`import` reads a TTL as spreadsheets, jq and etcd's JSON gateway write it."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.tools.keys.lines import LeaseLine, LineError, read_line

@@ -1,7 +1,5 @@
 """Key completion uses the same connection options as the command being completed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`ls` and key completion list one level, and skip what is inside its folders."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """`import` and `backup restore-prefix` break no lock when they undo a deletion, and name the keys that they skip."""
 
-from __future__ import annotations
-
 from functools import partial
 from io import BytesIO
 from random import Random

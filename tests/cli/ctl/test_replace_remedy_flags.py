@@ -1,7 +1,5 @@
 """The commands that `member replace` suggests must reach the cluster that it was run against."""
 
-from __future__ import annotations
-
 from click.testing import CliRunner
 
 from trioetcd.cli import main

@@ -1,7 +1,5 @@
 """`snapshot save --every` reports its last success, so that it cannot stop unnoticed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

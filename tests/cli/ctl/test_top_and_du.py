@@ -1,7 +1,5 @@
 """`top` and `du` as JSON, on a narrow terminal, and without quorum."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """A name server and member configurations for tests of discovery."""
 
-from __future__ import annotations
-
 import socketserver
 import threading
 import time

@@ -1,7 +1,5 @@
 """Cluster discovery through SRV records on a local DNS server, and through keys in another cluster."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

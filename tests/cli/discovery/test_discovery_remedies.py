@@ -1,7 +1,5 @@
 """After a refused discovery, the advice in the message lets the member or proxy find its cluster."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -4,8 +4,6 @@ etcdctl and trioetcd each run in a network namespace that contains only this tes
 resolv.conf and host name. A lookup has succeeded if the command names the endpoint in the record, whose port is closed.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

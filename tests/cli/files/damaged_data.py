@@ -1,7 +1,5 @@
 """Data directories for tests of rescue commands, and ways to damage them."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the offline commands, and follows the advice of `recover`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Offline commands on a bad day: a damaged WAL or database, and a read-only or full disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

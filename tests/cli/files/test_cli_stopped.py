@@ -1,7 +1,5 @@
 """Commands that work on a stopped member's files: `check DIRECTORY`, `recover` and `utl wal dump`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

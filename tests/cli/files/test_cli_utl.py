@@ -1,7 +1,5 @@
 """`trioetcd utl` matches etcdutl's output and exit codes."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A snapshot that is compressed, or inside an archive, is read after the command that its error suggests."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The order of the steps in docs/RECOVERY.md for a conflict, when members restart between them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The advice of `recover` works if a membership change was logged, but not committed, when the quorum was lost."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Follows the advice of `recover` and the other offline commands, on members that have real files."""
 
-from __future__ import annotations
-
 import errno
 import re
 import shlex

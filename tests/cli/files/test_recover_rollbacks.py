@@ -1,7 +1,5 @@
 """Recovery from rolled-back disks: the choice of `recover`, volumes that were restored together, and marks."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """What a restore reports: its progress, and the damage in a snapshot whose checksum is not checked."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from itertools import pairwise
 

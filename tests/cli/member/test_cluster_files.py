@@ -1,7 +1,5 @@
 """The files of `trioetcd cluster` are complete and durable before a member starts."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A folder of `trioetcd cluster` keeps to its own data, however it is edited, saved, copied, moved or linked."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

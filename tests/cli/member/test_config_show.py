@@ -1,7 +1,5 @@
 """The output of `trioetcd config show` is a file that reproduces the configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

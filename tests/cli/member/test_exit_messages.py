@@ -1,7 +1,5 @@
 """How a member prints an exit that has several steps."""
 
-from __future__ import annotations
-
 import errno
 import json
 import re

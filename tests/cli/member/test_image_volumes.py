@@ -1,7 +1,5 @@
 """The choice of the data directory in the image. `tests/process/test_mounted_volumes.py` has real mounts and data."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Collection

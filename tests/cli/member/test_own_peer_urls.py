@@ -1,7 +1,5 @@
 """Without --initial-advertise-peer-urls, a new member that listens everywhere takes its entry in --initial-cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A member in a StatefulSet's Pod prints steps that work there. `python -m tests kubelet` follows them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A member or proxy that is started again as its refusal suggests serves requests."""
 
-from __future__ import annotations
-
 import re
 import ssl
 import subprocess

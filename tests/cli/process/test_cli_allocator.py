@@ -1,7 +1,5 @@
 """With glibc, `serve` reuses freed memory instead of faulting it in again."""
 
-from __future__ import annotations
-
 import platform
 import subprocess
 import sys

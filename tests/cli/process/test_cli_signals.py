@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import signal
 from functools import partial
 from signal import SIGINT, SIGTERM

@@ -1,7 +1,5 @@
 """What scripts and service managers observe of a member: its log, its process name and its notifications."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

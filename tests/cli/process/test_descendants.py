@@ -1,7 +1,5 @@
 """The search for the processes of `lock NAME COMMAND`, on a made-up /proc."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The gateway and the gRPC proxy take their limits as etcd's do."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The proxy's own certificate is renewed while it runs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

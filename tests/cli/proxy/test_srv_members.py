@@ -1,7 +1,5 @@
 """A proxy uses a member from SRV records that was down at its start, but never itself or an untrusted one."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The advice that the `trioetcd standby` commands print about their own flags and results."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

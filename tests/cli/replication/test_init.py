@@ -1,7 +1,5 @@
 """`trioetcd standby init`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The metrics and health server of the long-running replication commands."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The `--switch` command, and the signals that interrupt `standby promote`."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

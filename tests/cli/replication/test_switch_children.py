@@ -1,7 +1,5 @@
 """The background processes of `--switch` are stopped before the fence is lifted, and keep running otherwise."""
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ in a notebook, and the cycle collector is off, so no block ends merely because i
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import gc
 import json
 import signal

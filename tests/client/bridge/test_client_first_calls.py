@@ -1,7 +1,5 @@
 """Several threads make the first calls of a new process at the same time."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

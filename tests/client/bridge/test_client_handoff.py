@@ -7,8 +7,6 @@
 The test holds each thread still while the other one moves, so no step depends on timing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

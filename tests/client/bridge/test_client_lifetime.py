@@ -1,7 +1,5 @@
 """The background thread of the blocking and asyncio clients: when it stops, and when it cannot start."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

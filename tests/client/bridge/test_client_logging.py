@@ -1,7 +1,5 @@
 """The client's thread never waits for a lock of `logging`, and its records still reach the handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

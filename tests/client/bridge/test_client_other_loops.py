@@ -1,7 +1,5 @@
 """Clients that are used from another event loop, or from a process that was forked without Python's hooks."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import subprocess

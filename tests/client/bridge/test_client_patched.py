@@ -1,7 +1,5 @@
 """The clients in a process whose standard library another library has patched, and under an older anyio."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Passing a client to another process, as multiprocessing does unless it forks."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import pickle

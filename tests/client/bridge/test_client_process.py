@@ -1,7 +1,5 @@
 """Clients in real processes: `fork`, Ctrl-C and exit."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

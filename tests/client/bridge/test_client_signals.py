@@ -1,7 +1,5 @@
 """An exception from a signal handler ends a blocking block, wherever in its entry or exit it is raised."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """The blocking and asyncio clients, tested against in-memory members that listen on real ports."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """The generated asyncio and blocking clients: real methods, and iteration in batches."""
 
-from __future__ import annotations
-
 import inspect
 import pydoc
 from unittest.mock import Mock, create_autospec

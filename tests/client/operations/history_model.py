@@ -1,7 +1,5 @@
 """Compares `history` with a record of random writes, on any cluster that nothing else writes to."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """Writes many events, and checks that a watch delivers each once."""
 
-from __future__ import annotations
-
 import trio
 
 from trioetcd import client as etcd

@@ -1,7 +1,5 @@
 """Simulates a suspend of this machine, by advancing only the system's clocks that run during one."""
 
-from __future__ import annotations
-
 import sys
 import time
 

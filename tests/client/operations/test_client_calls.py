@@ -1,7 +1,5 @@
 """Unary calls: requests, responses, and behavior when members are down."""
 
-from __future__ import annotations
-
 from unittest.mock import MagicMock
 
 import pytest

@@ -1,7 +1,5 @@
 """`history` on simulated clusters."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

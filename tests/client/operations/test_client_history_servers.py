@@ -1,7 +1,5 @@
 """`history` on real members of trioetcd and etcd."""
 
-from __future__ import annotations
-
 import math
 import tracemalloc
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Leases as context managers, tested against in-memory members."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A watch delivers 10,000 events exactly once despite server and network faults."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

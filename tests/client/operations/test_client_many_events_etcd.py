@@ -1,7 +1,5 @@
 """A watch on a real etcd cluster delivers 10,000 events exactly once despite server and network faults."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

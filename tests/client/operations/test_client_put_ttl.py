@@ -1,7 +1,5 @@
 """Writes with `ttl=`. The tests of the command's `--ttl` cover expiry and lost responses."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Resuming a watch, sorting with a limit, and renewing a lease that has ended."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.flavors import for_each_client

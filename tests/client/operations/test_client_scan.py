@@ -1,7 +1,5 @@
 """Scans of large ranges, and scans whose pages begin or end at unusual keys and revisions."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from random import Random
 

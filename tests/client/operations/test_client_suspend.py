@@ -1,7 +1,5 @@
 """Leases expire while the client's machine is suspended. The TTLs are so long that no other cause can end them."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import subprocess

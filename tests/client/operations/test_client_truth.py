@@ -1,7 +1,5 @@
 """Responses are false if nothing succeeded or was found, and comparisons have no truth value."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import dataclasses

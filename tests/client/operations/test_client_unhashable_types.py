@@ -1,7 +1,5 @@
 """A `value_type` may be unhashable, as it is whenever its metadata is."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """Tables of typed values: fields that `==` ignores, and Pydantic types behind aliases."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import sys

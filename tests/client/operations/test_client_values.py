@@ -1,7 +1,5 @@
 """Typed values, and mirrors that reflect the caller's own writes."""
 
-from __future__ import annotations
-
 import math
 import pickle
 import subprocess

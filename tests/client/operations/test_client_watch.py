@@ -1,7 +1,5 @@
 """Client watches: requests, delivered events, and resumption after a disconnect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

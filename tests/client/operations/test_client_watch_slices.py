@@ -1,7 +1,5 @@
 """A watch yields buffered events without a trip through the scheduler for each."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

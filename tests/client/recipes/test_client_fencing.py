@@ -1,7 +1,5 @@
 """Guards across namespaces, and the names in the errors of locks."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.flavors import for_each_client

@@ -1,7 +1,5 @@
 """Typed mirrors whose keys have values that do not decode."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

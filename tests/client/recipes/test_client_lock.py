@@ -1,7 +1,5 @@
 """Client locks and elections: mutual exclusion, ordering, and interoperation with etcd's server-side services."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """The value of a lock's key says who holds it."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

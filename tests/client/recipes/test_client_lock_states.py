@@ -1,7 +1,5 @@
 """Every cell of a lock's state table, in all three clients, with healthy, frozen and restarted members."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """Pagination, conditional writes, events grouped by revision, and mirrors of a key range."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

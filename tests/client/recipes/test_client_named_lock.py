@@ -2,8 +2,6 @@
 
 # the exception is raised on leaving a block
 
-from __future__ import annotations
-
 import gc
 from random import Random
 

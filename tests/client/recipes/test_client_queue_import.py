@@ -1,7 +1,5 @@
 """A queue keeps its order after `export` and `import` into a cluster with a lower revision."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Queue items that do not decode."""
 
-from __future__ import annotations
-
 from queue import Empty
 
 import pytest

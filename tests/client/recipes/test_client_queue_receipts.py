@@ -1,7 +1,5 @@
 """`Queue.get` delivers its item exactly once although a response is lost, and leaves no key behind."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from queue import Empty
 

@@ -1,7 +1,5 @@
 """`Queue.put` with comparisons and further operations."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -2,8 +2,6 @@
 
 # ruff: noqa: PT012 # the exception is raised on leaving a block
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Semaphores: their limit and order, and which slot each caller of a shared object sees and releases."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
 from contextvars import Context

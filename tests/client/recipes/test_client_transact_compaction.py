@@ -1,7 +1,5 @@
 """`transact` runs its function again after a compaction only if that can help."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

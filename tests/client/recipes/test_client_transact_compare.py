@@ -1,7 +1,5 @@
 """`transact` with the caller's own comparisons."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.flavors import FLAVORS, AsyncSyntax, for_each_client

@@ -7,8 +7,6 @@ with a deadline of about 2 s. The fault strikes member A, to which the first con
 words. With `--record`, it stores the results of earlier releases, which is necessary after any change to this module.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

@@ -1,7 +1,5 @@
 """A proxy that responds with a 404 page while it has no route, as Traefik does while a container restarts."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager, contextmanager
 
 import trio

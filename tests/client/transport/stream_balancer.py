@@ -1,7 +1,5 @@
 """A gRPC proxy that answers pings itself and chooses a member for each request, as nginx and Traefik do."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

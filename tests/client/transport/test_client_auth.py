@@ -1,7 +1,5 @@
 """Client authentication: automatic login, token renewal, and locks with a user's permissions."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

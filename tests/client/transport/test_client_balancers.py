@@ -1,7 +1,5 @@
 """One endpoint may stand for several members: a TCP balancer, or a name with several addresses."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """The forms in which `connect` takes its endpoints and credentials: strings, URLs and environment variables."""
 
-from __future__ import annotations
-
 import logging
 import os
 import traceback

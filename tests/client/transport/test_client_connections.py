@@ -9,8 +9,6 @@
 6. Dials, connections and pending renewals are bounded.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The `timeout` of `connect`, what a timeout reports, and what the rest of the client learns from it."""
 
-from __future__ import annotations
-
 import math
 from contextlib import asynccontextmanager
 

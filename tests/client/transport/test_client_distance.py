@@ -1,7 +1,5 @@
 """What distance and narrow links cost a client, on a virtual clock."""
 
-from __future__ import annotations
-
 import math
 from contextlib import asynccontextmanager
 from functools import partial

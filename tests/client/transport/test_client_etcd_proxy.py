@@ -3,8 +3,6 @@
 The `etcd-proxy` setup in tests/setups runs every operation and command through etcd's proxy alone.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """gRPC-specific client behavior: multiplexing, flow control, refused streams and non-gRPC servers."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from random import Random

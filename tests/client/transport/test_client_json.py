@@ -1,7 +1,5 @@
 """Client behavior specific to JSON over HTTP/1.1: one call per connection at a time, and line-delimited streams."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import lockstep_stream_pair

@@ -1,7 +1,5 @@
 """Every kind of credentials, after every change of authentication, with every way to send a call."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass

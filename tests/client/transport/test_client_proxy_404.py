@@ -1,7 +1,5 @@
 """A 404 page is an outage for a client that has reached etcd before, and a wrong URL for any other."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A renewal uses a bidirectional gRPC stream, which it half-closes after the response."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

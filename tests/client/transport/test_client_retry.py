@@ -1,7 +1,5 @@
 """The client keeps working through temporary outages, and with servers that have auth disabled."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

@@ -1,7 +1,5 @@
 """Logging in, detecting a frozen member and releasing a lease belong to the client, and outlive any deadline."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -1,7 +1,5 @@
 """An endpoint may name a Unix socket in each way that etcd's client accepts."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The spare connection, which lets renewals fail over while new connections cannot be opened."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from contextlib import asynccontextmanager

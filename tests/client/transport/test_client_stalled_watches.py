@@ -1,7 +1,5 @@
 """A watch or mirror notices within 30 s that its member does not serve it, and moves if it can."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import asynccontextmanager
 from random import Random

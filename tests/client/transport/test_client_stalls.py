@@ -1,7 +1,5 @@
 """A program that stalls, because its C calls hold the GIL, neither blames the servers nor hides the cause."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import asynccontextmanager
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Following the member list never gives up TLS."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The client's OpenTelemetry spans, and the `traceparent` header that reaches the server."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A watch that starts just as its gRPC connection breaks."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

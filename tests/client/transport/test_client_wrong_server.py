@@ -1,7 +1,5 @@
 """Every way to send a call, against an endpoint that can never serve it."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

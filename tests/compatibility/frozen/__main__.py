@@ -4,8 +4,6 @@ It adds every set that `HOLDERS` lists for the release and its archive lacks. Re
 """
 # ruff: noqa: T201 # a command
 
-from __future__ import annotations
-
 import argparse
 import socket
 import sys

@@ -5,8 +5,6 @@ values that it must contain. Files are stored without their trailing zeros, and 
 because a WAL segment is mostly preallocated space.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

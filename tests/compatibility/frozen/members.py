@@ -4,8 +4,6 @@ A data directory stores its cluster's peer URLs, and a port that was free then m
 advertise fixed peer ports on which nothing listens, and their processes redirect those to the free ports in use.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Freezes and thaws the disks of a `MemoryCluster`: each member's files, and the pairs in its database."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager, closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writes backups and standbys, together with their sources, so that a test can continue them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Writes the data directories and snapshots of real members. Each writer returns the values that they must contain."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Writes the disks of simulated members, for states that need faults or a long time."""
 
-from __future__ import annotations
-
 from dataclasses import astuple
 from functools import partial
 

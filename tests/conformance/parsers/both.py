@@ -1,7 +1,5 @@
 """Runs an input through etcd's parser and trioetcd's, and converts both results to one form. None is a rejection."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

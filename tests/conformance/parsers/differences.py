@@ -5,8 +5,6 @@ text starts with "Rejects". In an example, `⏎` marks a line break, and `⇥` a
 An example of a PEM file lists its parts.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Generates ordinary input, in the spellings that people and configuration tools use. etcd accepts all of it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from functools import cache

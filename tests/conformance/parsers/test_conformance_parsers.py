@@ -1,7 +1,5 @@
 """Ordinary input means the same to etcd and trioetcd, and each difference that the manual lists exists."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Fixtures for the gRPC front end tests."""
 
-from __future__ import annotations
-
 import pytest
 
 

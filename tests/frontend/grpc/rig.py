@@ -1,7 +1,5 @@
 """A gRPC test client built on `h2` that records every frame it receives."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field

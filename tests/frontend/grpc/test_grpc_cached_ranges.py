@@ -1,7 +1,5 @@
 """Responses that wait for flow control share the cache's pairs, and still count as unread."""
 
-from __future__ import annotations
-
 import tracemalloc
 from dataclasses import replace
 

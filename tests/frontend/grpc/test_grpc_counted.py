@@ -1,7 +1,5 @@
 """gRPC metrics for client versions and message counts."""
 
-from __future__ import annotations
-
 from tests.frontend.fakes import FakeMember
 from tests.frontend.grpc.rig import serving
 from trioetcd.api import messages as m

@@ -1,7 +1,5 @@
 """Non-gRPC requests get the same responses over HTTP/2 as over HTTP/1.1."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

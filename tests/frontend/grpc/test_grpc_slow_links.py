@@ -1,7 +1,5 @@
 """Lease calls and logins pass the large responses that wait for a slow link."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import h2.events

@@ -1,7 +1,5 @@
 """Streaming gRPC calls: watches and their backpressure, keep-alives, snapshots and health checks."""
 
-from __future__ import annotations
-
 import gzip
 import weakref
 

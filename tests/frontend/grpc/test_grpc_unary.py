@@ -1,7 +1,5 @@
 """Unary gRPC calls: responses, etcd's error messages, deadlines and cancellation."""
 
-from __future__ import annotations
-
 import gzip
 
 import pytest

@@ -1,7 +1,5 @@
 """A JSON call has the same outcome and metrics however its bytes arrive, and so whichever task runs it."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Gateway calls update the `grpc_server_*` metrics as they do in etcd 3.5.1."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import trio

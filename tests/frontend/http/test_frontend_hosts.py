@@ -1,7 +1,5 @@
 """The flags for hosts, origins and metrics behave as they do in etcd 3.5.1."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

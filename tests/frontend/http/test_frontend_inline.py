@@ -1,7 +1,5 @@
 """Calls served inline, without a task, behave exactly like calls served by a task."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Calls beyond `--max-concurrent-streams` wait in order. Non-RPC routes are exempt."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

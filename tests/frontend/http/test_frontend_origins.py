@@ -1,7 +1,5 @@
 """Requests of foreign web pages, by their headers. `tests/frontend/ui/test_other_origins.py` has a real browser."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

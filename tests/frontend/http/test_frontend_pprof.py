@@ -1,7 +1,5 @@
 """`--enable-pprof` profiles the event loop in a format that `go tool pprof` can read."""
 
-from __future__ import annotations
-
 import gzip
 import signal
 from collections import Counter

@@ -1,7 +1,5 @@
 """Routing of every path and method, including the endpoints outside the RPC API."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

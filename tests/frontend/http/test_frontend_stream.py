@@ -1,7 +1,5 @@
 """Streaming over HTTP/1.1: one chunk per message, incremental requests, and every way a stream can end."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

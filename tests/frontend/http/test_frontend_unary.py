@@ -1,7 +1,5 @@
 """Unary calls over HTTP: the request that reaches the service, and the response to the client."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Streams over WebSocket, as browsers open them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """WebSocket messages, control frames and protocol errors."""
 
-from __future__ import annotations
-
 import pytest
 from trio.testing import memory_stream_pair
 

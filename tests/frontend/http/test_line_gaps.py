@@ -1,7 +1,5 @@
 """The times at which a JSON watch's lines are written. A proxy joins those that arrive together."""
 
-from __future__ import annotations
-
 import json
 from contextlib import aclosing
 from itertools import pairwise

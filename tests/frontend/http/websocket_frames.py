@@ -1,7 +1,5 @@
 """Builds WebSocket frames, and feeds them to the front end."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from trio.testing import memory_stream_pair

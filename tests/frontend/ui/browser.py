@@ -1,7 +1,5 @@
 """Drives a headless Chromium through the DevTools protocol, with real pointer and keyboard events."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """A user's steps in the dashboard, and faults between the page and its member."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Drives a headless Firefox through WebDriver BiDi, which it speaks without a driver program."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

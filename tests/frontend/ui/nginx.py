@@ -1,7 +1,5 @@
 """A reverse proxy with nginx's defaults: it speaks HTTP/1.0 to the member, replaces `Host` and drops `Upgrade`."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The helper that drives the browser, which must not fail a test because of its own timing."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

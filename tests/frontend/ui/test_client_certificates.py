@@ -1,7 +1,5 @@
 """A browser that holds a client certificate: the dashboard uses it, and pages of other origins cannot."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

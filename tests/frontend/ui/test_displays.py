@@ -1,7 +1,5 @@
 """The dashboard shows what is true, and old data looks old."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 

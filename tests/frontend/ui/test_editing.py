@@ -1,7 +1,5 @@
 """The key editor saves only what its user meant, and reports what became of it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

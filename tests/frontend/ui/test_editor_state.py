@@ -1,7 +1,5 @@
 """Runs the seeded model in `editor_model.js` on the editor's state, and on copies of it with planted bugs."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """What the dashboard shows after members fail, and how it fits a phone."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

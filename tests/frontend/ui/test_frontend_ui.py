@@ -1,7 +1,5 @@
 """The static files and the overview endpoint of /ui, tested against in-memory members."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

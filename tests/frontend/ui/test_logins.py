@@ -1,7 +1,5 @@
 """The dashboard explains permissions and failed logins, and follows changes to them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -2,8 +2,6 @@
 
 # ruff: noqa: RUF001 # names in other scripts are the subject
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -1,7 +1,5 @@
 """A real browser visits another site, whose page tries to use a member and a proxy that have default flags."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The dashboard recognizes a standby by its status, not by the text of an error."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

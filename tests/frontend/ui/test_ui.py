@@ -3,8 +3,6 @@
 `TRIOETCD_SCREENSHOTS=docs/images pytest tests/frontend/ui/test_ui.py` regenerates the screenshots in the docs.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Ten windows of one browser, which has six HTTP/1.1 connections for all of them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The parameters of v2 requests are parsed as by current releases of Go, without a step per escape."""
 
-from __future__ import annotations
-
 import sys
 from urllib.parse import quote_from_bytes, quote_plus
 

@@ -1,7 +1,5 @@
 """The v2 API reports a password that cannot be hashed."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """A test rig for inline requests: a server connection, its client, and control over each request's outcome."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress

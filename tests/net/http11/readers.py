@@ -1,7 +1,5 @@
 """Helpers for creating and feeding request readers."""
 
-from __future__ import annotations
-
 from trioetcd.net.http11 import HeaderCache, Request
 from trioetcd.net.http11.request_reader import RequestReader
 

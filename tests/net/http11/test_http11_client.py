@@ -1,7 +1,5 @@
 """The HTTP/1.1 client, tested against a scripted server."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MemorySendStream, memory_stream_pair

@@ -1,7 +1,5 @@
 """Responses carry the current Date, whether or not their headers are cached."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Requests are accepted or rejected as by Go's server, unless only Go accepts a malformed one."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The header cache yields the same request as the parser, and never matches in the middle of a message."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

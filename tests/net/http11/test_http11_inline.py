@@ -4,8 +4,6 @@ Each request must either get exactly one response, in order, or be abandoned exa
 flight.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

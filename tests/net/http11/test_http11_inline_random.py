@@ -1,7 +1,5 @@
 """Randomized tests of inline requests."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The reader yields the same requests however the input is split, and raises only BadRequest for garbage."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import pairwise
 

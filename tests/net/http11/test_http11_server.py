@@ -1,7 +1,5 @@
 """The HTTP/1.1 server over in-memory streams."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from collections import Counter

@@ -1,7 +1,5 @@
 """An `h2` client wired directly to a server connection, and helpers for building raw frames."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import h2.config

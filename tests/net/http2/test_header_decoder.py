@@ -1,7 +1,5 @@
 """Our HPACK decoder, compared with hpack's."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 from random import Random

@@ -1,7 +1,5 @@
 """Our codec for HPACK's integers, compared with hpack's."""
 
-from __future__ import annotations
-
 import hpack.hpack
 import pytest
 

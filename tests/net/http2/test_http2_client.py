@@ -1,7 +1,5 @@
 """The HTTP/2 client, tested against an `h2` server and raw frames."""
 
-from __future__ import annotations
-
 from random import Random
 
 import h2.config

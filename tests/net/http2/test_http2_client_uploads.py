@@ -1,7 +1,5 @@
 """The order in which the HTTP/2 client frames large and small requests."""
 
-from __future__ import annotations
-
 from itertools import groupby
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests whose HEADERS and DATA frames arrive together."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.net.http2.rig import Clock, block, headers, make_server, split

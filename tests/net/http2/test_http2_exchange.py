@@ -1,7 +1,5 @@
 """Requests and responses between the HTTP/2 server and an `h2` client."""
 
-from __future__ import annotations
-
 from random import Random
 
 import h2.events

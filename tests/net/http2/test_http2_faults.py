@@ -1,7 +1,5 @@
 """Protocol violations by a client are handled as RFC 9113 requires, and resource limits are enforced."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.net.http2.rig import Clock, block, goaway_code, headers, make_server, opened, split

@@ -1,7 +1,5 @@
 """A connection's first header block comes from the shared cache, without disturbing the client's HPACK table."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """`Parts` yields the concatenation of its parts, wherever flow control cuts it."""
 
-from __future__ import annotations
-
 from itertools import combinations, pairwise
 
 from trioetcd.net.http2.parts import Parts

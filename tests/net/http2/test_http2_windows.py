@@ -1,7 +1,5 @@
 """Receive windows that follow their link: the rule on a modeled link, and both of its users against `h2`."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from random import Random

@@ -1,7 +1,5 @@
 """A replacement for the system resolver, with controllable records and latency."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """A listener that accepts in bursts returns every connection, and closes those that were never collected."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

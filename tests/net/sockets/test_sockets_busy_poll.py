@@ -1,7 +1,5 @@
 """Busy polling stops at its time limit or when the CPU is contended, and resumes later."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Dialing while DNS is slow or down."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

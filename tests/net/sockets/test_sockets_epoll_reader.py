@@ -1,7 +1,5 @@
 """Sockets that share one epoll instance never miss incoming data, whatever the timing."""
 
-from __future__ import annotations
-
 import select
 import socket
 import tracemalloc

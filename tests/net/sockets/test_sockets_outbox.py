@@ -1,7 +1,5 @@
 """Responses are flushed at the end of a burst, in the next event loop iteration, or when a batch is full."""
 
-from __future__ import annotations
-
 import trio
 import trio.testing
 

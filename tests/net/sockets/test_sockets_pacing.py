@@ -1,7 +1,5 @@
 """A lone callback runs immediately, and a burst is spread over event loop iterations in order."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from trioetcd.net.sockets.pacing import CALLS_PER_ITERATION, pace, wait_paced

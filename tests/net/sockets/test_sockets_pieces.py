@@ -1,7 +1,5 @@
 """A message keeps its bytes however its parts fall into pieces."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

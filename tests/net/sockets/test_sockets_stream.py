@@ -1,7 +1,5 @@
 """`LeanSocketStream` over real sockets."""
 
-from __future__ import annotations
-
 import os
 import socket
 

@@ -1,7 +1,5 @@
 """Certificate files and connected sockets for the TLS tests."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Loads TLS files, and runs handshakes between a server and a client in this process."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Certificates that differ in their hosts and extended key usages."""
 
-from __future__ import annotations
-
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes

@@ -1,7 +1,5 @@
 """Certificate chains and host names, valid and invalid, with the verdict of etcd 3.7 on each."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Presents a certificate chain to a dialer, and returns its verdict."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A key's content decides its encoding, as in Go, wherever a key is read."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 from functools import cache

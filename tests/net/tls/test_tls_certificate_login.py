@@ -1,7 +1,5 @@
 """A certificate's common name identifies a user only over gRPC, so the login depends on what ALPN negotiates."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Mutual TLS and certificate renewal in a loopback cluster with in-memory disks."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from dataclasses import replace

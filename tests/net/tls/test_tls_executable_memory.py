@@ -1,7 +1,5 @@
 """TLS needs memory that is both writable and executable, which systemd can deny."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

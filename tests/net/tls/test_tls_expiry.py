@@ -1,7 +1,5 @@
 """Which validity periods a member reports, and when it warns about them."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Certificate and key files in real-world formats load if they are unambiguous, or fail with an actionable error."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from itertools import product

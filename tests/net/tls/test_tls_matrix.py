@@ -3,8 +3,6 @@
 Both are checked against the table in `matrix.py`, so the checks of trioetcd also run where etcd is not installed.
 """
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

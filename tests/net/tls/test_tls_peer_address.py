@@ -1,7 +1,5 @@
 """The check of a peer's source address against the names in its certificate."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """The CLI and the library point to the client certificate when a server rejects it, with or without an alert."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Files and certificates that are corrected as a TLS error suggests are accepted."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import ssl

@@ -1,7 +1,5 @@
 """Which clients a TLS server accepts, and how it reports rejections."""
 
-from __future__ import annotations
-
 import errno
 import ssl
 from functools import partial

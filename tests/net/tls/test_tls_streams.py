@@ -1,7 +1,5 @@
 """TLS streams over loopback deliver all data, even when the socket buffers are full."""
 
-from __future__ import annotations
-
 import random
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A client's handshake does not wait for all the handshakes of another client."""
 
-from __future__ import annotations
-
 import select
 import ssl
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """Compare accounts and both kinds of tokens with a model, while auth is switched on and off and time passes."""
 
-from __future__ import annotations
-
 import sys
 from base64 import b64encode
 from collections import Counter

@@ -1,7 +1,5 @@
 """Helpers that call a member's services with a token, as a front end does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.harness.methods import method_of

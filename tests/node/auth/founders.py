@@ -1,7 +1,5 @@
 """Simulated members that have an initial root password, and the clients that check them."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager, suppress
 from random import Random
 

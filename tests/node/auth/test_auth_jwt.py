@@ -1,7 +1,5 @@
 """JWT tokens: every signing method, and the tokens that must be rejected."""
 
-from __future__ import annotations
-
 from base64 import encodebytes, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta

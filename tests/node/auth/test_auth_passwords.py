@@ -1,7 +1,5 @@
 """Passwords are hashed and verified off the event loop, with limited concurrency."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

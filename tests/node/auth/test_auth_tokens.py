@@ -1,7 +1,5 @@
 """Simple tokens are random, and expire when unused."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

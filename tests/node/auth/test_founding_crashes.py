@@ -1,7 +1,5 @@
 """Cuts the power of one founder, or of all, before each disk operation of a first start with a root password."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

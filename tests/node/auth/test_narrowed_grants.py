@@ -1,7 +1,5 @@
 """A grant that succeeds leaves exactly the requested access to its range."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

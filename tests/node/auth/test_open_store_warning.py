@@ -1,7 +1,5 @@
 """An empty password creates no store, and an existing open store with such settings is reported at each start."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A request needs permission for the whole of its range, wherever in a transaction that range appears."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import pytest

@@ -1,7 +1,5 @@
 """A caller without permission learns nothing about the stored data and changes nothing, whichever RPC it calls."""
 
-from __future__ import annotations
-
 from contextlib import aclosing, suppress
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Renewing a certificate or a CRL ends the warnings about it."""
 
-from __future__ import annotations
-
 import math
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Only streams that require a leader are closed after three election timeouts without one."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import ExitStack
 from random import Random

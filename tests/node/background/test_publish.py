@@ -1,7 +1,5 @@
 """A member starts serving clients after publishing its attributes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 

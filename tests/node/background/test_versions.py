@@ -1,7 +1,5 @@
 """The cluster version is the lowest member version, whatever format the members report."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The schedule of automatic compaction, in isolation on a mock clock and in a cluster."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

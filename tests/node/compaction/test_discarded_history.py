@@ -1,7 +1,5 @@
 """`--compact-when-full` discards the least history that keeps writes going, and none for a passing shortage."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """An index that outgrows the member's memory: the warning, and when `--compact-when-full` may discard history."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

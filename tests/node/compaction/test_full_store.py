@@ -1,7 +1,5 @@
 """A store that fills with history: `--compact-when-full`, and what the operator is told."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """A member reports how far back its history reaches, and counts the forced compactions that cut it too short."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Background work finishes even if traffic never pauses."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

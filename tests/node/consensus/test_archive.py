@@ -1,7 +1,5 @@
 """A returning follower receives the entries that it missed from the leader's WAL, unless it needs a snapshot."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A member's memory stays bounded while its writes cannot be committed or applied, and heavy load is not refused."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Network partitions cause no stale reads or lost writes, and errors report the cause."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

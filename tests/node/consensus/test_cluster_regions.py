@@ -1,7 +1,5 @@
 """Clusters that span regions, with the timeouts that etcd recommends for their round-trip time."""
 
-from __future__ import annotations
-
 import re
 from itertools import count
 

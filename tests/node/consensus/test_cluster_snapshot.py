@@ -1,7 +1,5 @@
 """A lagging member receives a snapshot, and no crash during the transfer leaves it with a partial state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partialmethod

@@ -1,7 +1,5 @@
 """Three members: leader failures and restarts, leadership transfers, and the durability of votes and writes."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

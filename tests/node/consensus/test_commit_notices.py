@@ -1,7 +1,5 @@
 """When followers are notified of a commit."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

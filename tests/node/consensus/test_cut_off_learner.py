@@ -1,7 +1,5 @@
 """A learner never campaigns, but must still notice that its leader is gone. `snapshot save` relies on that."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """The Raft loop: durability ordering, and which task does the work."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients that require a leader, as kube-apiserver's watches do, ride out a leader change."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A leader whose process has exited is replaced immediately, but a false alarm does not depose a live leader."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 from random import Random

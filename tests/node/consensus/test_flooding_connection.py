@@ -1,7 +1,5 @@
 """One connection cannot fill the queue of proposals."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

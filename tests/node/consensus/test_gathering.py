@@ -1,7 +1,5 @@
 """Batching waits for the rest of a burst, but not for a few requests or a slow trickle."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import assert_no_checkpoints, wait_all_tasks_blocked

@@ -1,7 +1,5 @@
 """Writes over the POST fallback, on links where a small request finishes before an earlier large one."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """No task of a member keeps the state that a snapshot has replaced."""
 
-from __future__ import annotations
-
 import weakref
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests survive a leader change or a lost connection, and every write is applied exactly once."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Request ID generation."""
 
-from __future__ import annotations
-
 from trioetcd.node.consensus.request_ids import RequestIds
 
 

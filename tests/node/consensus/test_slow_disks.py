@@ -1,7 +1,5 @@
 """A member keeps serving while its disk is slow or stalled."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A sole voter reads without ReadIndex only if no other member can have seen a newer write."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

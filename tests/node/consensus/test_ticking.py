@@ -1,7 +1,5 @@
 """Raft ticks and the first election."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

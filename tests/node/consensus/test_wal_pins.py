@@ -1,7 +1,5 @@
 """The writes that follow an outgoing snapshot stay in the leader's WAL, and only while the follower needs them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """How a WAL batch merges the Readys that arrive during one fsync."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The event loop never writes to the engine or syncs, and a stalled engine only applies backpressure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Scanning all tasks, of which there are thousands when thousands of clients are connected."""
 
-from __future__ import annotations
-
 import weakref
 
 import pytest

@@ -1,7 +1,5 @@
 """Host names for simulated members, whose network only knows the URLs at which they listen."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from dataclasses import replace
 from unittest.mock import patch

@@ -4,8 +4,6 @@
 have a quorum or not, and may have written since its side began or not.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from typing import NamedTuple
 

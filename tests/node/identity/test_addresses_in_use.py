@@ -1,7 +1,5 @@
 """Members at addresses that were reused or updated, with another token, or with a broken peer URL."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Staging runs on copies of production's volumes, so it has the same IDs, and one stale name leads to it."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

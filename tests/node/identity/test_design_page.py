@@ -1,7 +1,5 @@
 """node/identity/DESIGN.md has the rules and facts of the source."""
 
-from __future__ import annotations
-
 import re
 
 from scripts.rule_table import PAGE, with_current_table

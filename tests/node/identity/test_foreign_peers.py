@@ -1,7 +1,5 @@
 """Splits that the rules do not stop, and the two levels at which they are reported."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -6,8 +6,6 @@ removing, moving and replacing members. Addresses are reused, and one member may
 Run more seeds with `python -m tests routine-events`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from contextlib import ExitStack

@@ -5,8 +5,6 @@ member of each cluster on the previous release.
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import sys
 from itertools import product

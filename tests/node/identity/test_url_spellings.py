@@ -1,7 +1,5 @@
 """Members whose flags spell their peer URL differently than the member list does."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Two clusters with the same peer URLs, each on its own network, as one manifest creates them in two namespaces."""
 
-from __future__ import annotations
-
 import re
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace

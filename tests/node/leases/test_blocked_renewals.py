@@ -1,7 +1,5 @@
 """A renewal that waits for the log delays no other lease."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import asynccontextmanager
 from functools import partial

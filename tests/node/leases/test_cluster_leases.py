@@ -1,7 +1,5 @@
 """Leases during leader failures expire on time and atomically, never early, and all members agree."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ A lease lasts at least its TTL from the time at which the last acknowledged keep
 as keep-alives succeed, and are deleted exactly once, in one revision.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Time during which the leader does not run is not charged to leases. `test_stalled_database.py` covers stalls."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Data that may lack a renewal gives each lease its full TTL, however it was copied or recovered."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

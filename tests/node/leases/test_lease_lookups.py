@@ -1,7 +1,5 @@
 """Many concurrent TimeToLive calls at a follower that is far from its leader."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

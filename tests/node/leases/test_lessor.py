@@ -1,7 +1,5 @@
 """The lessor on a manual clock: expiry, keep-alives, promotion, checkpoints and cost."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Leases above two minutes keep their deadline, and no lease expires early."""
 
-from __future__ import annotations
-
 import cProfile
 
 import pytest

@@ -1,7 +1,5 @@
 """Work on many leases takes a few round trips, not one per lease."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """A simulated member with a limits file, and callers that reach it from any address over each protocol."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections import deque

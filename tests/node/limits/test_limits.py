@@ -1,7 +1,5 @@
 """Each call is charged to its client once, and limits and blocks hold on every protocol."""
 
-from __future__ import annotations
-
 import json
 import math
 from random import Random

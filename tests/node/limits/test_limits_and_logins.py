@@ -1,7 +1,5 @@
 """The limits of an address do not keep its users from proving their names."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """The limits file as people write, save and replace it."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Limits and blocks reach the users of a gRPC proxy, who share its connection to the member."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

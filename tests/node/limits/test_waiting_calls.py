@@ -1,7 +1,5 @@
 """A call over its client's rate waits for a turn. `http2` is JSON with several calls on one connection."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Reads a member's snapshot, and alters its stored data."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from trioetcd.api import messages as m

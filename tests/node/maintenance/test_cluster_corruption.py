@@ -1,7 +1,5 @@
 """Inconsistent keys are detected: by the leader at runtime, and by the affected member at startup."""
 
-from __future__ import annotations
-
 import re
 import traceback
 from dataclasses import replace

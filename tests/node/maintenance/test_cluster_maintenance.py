@@ -1,7 +1,5 @@
 """Alarms, quota, snapshots, leadership transfer, defragmentation and downgrades on in-memory clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Version parsing for downgrades."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.api.errors import ApiError, ErrorKind

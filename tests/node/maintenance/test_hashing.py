@@ -1,7 +1,5 @@
 """Hashing waits for the engine without keeping the event loop busy."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

@@ -1,7 +1,5 @@
 """Reads a member's metrics and its log."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The audit log names the verified caller, lists every change, and cannot be evaded or flooded."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What the operator sees of the clients, and what others do not."""
 
-from __future__ import annotations
-
 import json
 
 import trio

@@ -1,7 +1,5 @@
 """Spans reach a collector at every gRPC target at which etcd reaches it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

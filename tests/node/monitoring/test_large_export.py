@@ -1,7 +1,5 @@
 """An export is sent completely, even if the collector has no reason to send anything meanwhile."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from trio.testing import memory_stream_pair

@@ -1,7 +1,5 @@
 """Slow request warnings with their latency breakdown, and the audit log, on in-memory members."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

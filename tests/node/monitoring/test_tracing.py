@@ -1,7 +1,5 @@
 """Streams join their client's trace, and spans are never dropped silently."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """Compare membership changes with a model, while proposals are lost, repeated and overtaken by other members'."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Membership changes are proposed one at a time, retried until they have an outcome, and revalidated."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Membership changes that endanger the quorum, as a table of member states and requests."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

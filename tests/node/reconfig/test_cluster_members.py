@@ -1,7 +1,5 @@
 """Members are added, promoted, moved and removed during network and machine faults."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import patch

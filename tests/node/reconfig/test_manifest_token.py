@@ -1,7 +1,5 @@
 """The Kubernetes manifest's token separates new clusters, and does not disturb those that an earlier one created."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

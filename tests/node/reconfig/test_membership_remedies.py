@@ -1,7 +1,5 @@
 """Follows the remedies that running members, `join` and `member replace` print about the cluster's members."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

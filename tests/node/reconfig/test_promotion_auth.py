@@ -1,7 +1,5 @@
 """With auth enabled, only root can promote a learner, whichever member or port receives the request."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

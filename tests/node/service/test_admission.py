@@ -1,7 +1,5 @@
 """Every RPC anonymously, with a bad token, without permissions and as root; without a leader; and on a learner."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """Elections during leader failures: one candidate wins, observers see every leader, and every leader has a key."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import pytest

@@ -1,7 +1,5 @@
 """Serializable reads at a revision that the client learned from another member, as Go's STM sends them."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Requests that cover more keys than one slice behave like small ones, from a client's point of view."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

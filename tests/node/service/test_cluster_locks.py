@@ -1,7 +1,5 @@
 """Locks during leader failures, disconnects and lease expiry have one holder at a time, in order, with a lease."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from operator import attrgetter

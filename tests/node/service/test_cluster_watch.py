@@ -1,7 +1,5 @@
 """Watches across leader changes, member restarts and compactions."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

@@ -1,7 +1,5 @@
 """Features added after etcd 3.5: streamed ranges, and Status fields that only gRPC clients receive."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from typing import Any
 

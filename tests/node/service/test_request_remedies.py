@@ -1,7 +1,5 @@
 """Follows the advice with which a member rejects a request that is too expensive or has no effect."""
 
-from __future__ import annotations
-
 import json
 from contextlib import aclosing
 from functools import partial

@@ -1,7 +1,5 @@
 """Two-step calls return the same results as their async forms, and calls that would block are not started."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

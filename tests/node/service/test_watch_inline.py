@@ -1,7 +1,5 @@
 """Watch messages sent inline keep their order with those sent by the stream's task."""
 
-from __future__ import annotations
-
 from random import Random
 from types import SimpleNamespace
 

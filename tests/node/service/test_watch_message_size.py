@@ -1,7 +1,5 @@
 """Watch messages fit the default receive limit of gRPC clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.api import messages as m

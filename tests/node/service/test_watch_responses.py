@@ -1,7 +1,5 @@
 """How a member and a proxy divide events into responses, and what the headers of those cover."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 

@@ -1,7 +1,5 @@
 """Starts a two-step call, and records its result."""
 
-from __future__ import annotations
-
 import trio
 
 from trioetcd.api.services import RPCS

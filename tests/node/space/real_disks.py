@@ -1,7 +1,5 @@
 """Simulated clusters whose files are real, with a log that tests can read."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Makes a member run short of disk space or file descriptors."""
 
-from __future__ import annotations
-
 import resource
 from contextlib import ExitStack, contextmanager
 

@@ -1,7 +1,5 @@
 """A NOSPACE alarm is disarmed automatically if, and only if, the quota raised it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Disk space is reclaimed from a real LevelDB, on request and automatically, with writes in between."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing

@@ -1,7 +1,5 @@
 """Space is reclaimed earlier as the database approaches its quota."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from pathlib import Path
 

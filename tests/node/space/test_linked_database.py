@@ -1,7 +1,5 @@
 """A member whose `member/db` is a symbolic link to another disk."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

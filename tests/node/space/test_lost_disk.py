@@ -1,7 +1,5 @@
 """A running member notices that its files are gone or damaged, and reacts in one way."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from random import Random

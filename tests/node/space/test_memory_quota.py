@@ -1,7 +1,5 @@
 """Memory as a second quota: when it stops writes, when it must not, and what a large response may take."""
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Quota decisions: what counts as usage, which requests are rejected, and when the alarm is raised."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A member warns as its database fills, and disarms its own alarm once space is available."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

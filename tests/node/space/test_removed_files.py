@@ -1,7 +1,5 @@
 """Files that the engine has deleted are detected every second and closed off the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Follows the remedies for a shortage of disk space, file descriptors or quota, and for a faulty disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

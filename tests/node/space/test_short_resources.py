@@ -1,7 +1,5 @@
 """Background work on a member that is short of disk space or file descriptors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """Follows the advice of a member whose real disk fills up while it builds the database for a resync."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import ExitStack

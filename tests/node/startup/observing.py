@@ -1,7 +1,5 @@
 """Writes to a simulated cluster, and observes its members."""
 
-from __future__ import annotations
-
 import structlog
 import trio
 from structlog.testing import LogCapture

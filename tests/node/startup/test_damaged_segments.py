@@ -1,7 +1,5 @@
 """A damaged WAL segment stops a start only if recovery needs it."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

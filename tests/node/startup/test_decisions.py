@@ -1,7 +1,5 @@
 """Decisions about statements that are true only for a moment, which a simulated cluster rarely shows."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

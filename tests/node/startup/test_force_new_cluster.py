@@ -1,7 +1,5 @@
 """`--force-new-cluster`: two of three members are lost, the third continues, and the cluster grows again."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

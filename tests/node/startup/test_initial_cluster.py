@@ -1,7 +1,5 @@
 """`--initial-cluster` and `--initial-advertise-peer-urls` must agree on the first start."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A start that rewrites the directory can lose power at any disk operation, and the next start still succeeds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

@@ -1,7 +1,5 @@
 """A joining member validates its configuration against the cluster that it finds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Starts with --force-new-cluster that must not force."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

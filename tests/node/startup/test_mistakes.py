@@ -1,7 +1,5 @@
 """Operator mistakes that Raft alone would not notice, one at a time. `test_random_mistakes.py` combines them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

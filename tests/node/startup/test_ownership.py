@@ -1,7 +1,5 @@
 """The data directory is marked as trioetcd's, and another program's directory is rejected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from unittest.mock import Mock

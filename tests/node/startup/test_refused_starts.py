@@ -1,7 +1,5 @@
 """A refused start reports one line that names the file, and changes nothing on disk."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

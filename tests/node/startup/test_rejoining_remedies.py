@@ -1,7 +1,5 @@
 """Follows, as printed, the remedies for a member that its cluster may no longer list."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

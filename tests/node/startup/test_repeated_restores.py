@@ -1,7 +1,5 @@
 """Revisions after `trioetcd restore`: none is used twice, and scripts can still compact."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A restore that fails leaves nothing that prevents another attempt in the same process."""
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Every host must choose the same members for `trioetcd restore`, whatever its flags and its former data."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.config import InitialMember, MemberConfig, StartRefused, parse_url

@@ -1,7 +1,5 @@
 """A refusal that a supervisor's restarts could overcome says to stop the service."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """The v2 API on clusters: replication, expiry, watches across snapshots and shutdowns, and unavailable members."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from contextlib import ExitStack

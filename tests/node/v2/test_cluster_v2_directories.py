@@ -1,7 +1,5 @@
 """Updating the TTL of a v2 directory. The expected responses are those of etcd 3.4.23."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Sends v2 requests to a simulated member."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

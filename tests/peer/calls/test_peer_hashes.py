@@ -1,7 +1,5 @@
 """Valid and invalid responses to a request for another member's hash."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.node.protocols import PeerHash

@@ -1,7 +1,5 @@
 """Promotions forwarded to the leader use etcd's path and messages, on both sides."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

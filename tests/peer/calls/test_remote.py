@@ -1,7 +1,5 @@
 """Queries to other members before the first start, and their possible responses."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

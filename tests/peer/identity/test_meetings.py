@@ -1,7 +1,5 @@
 """Verdicts that need a meeting, and the addresses that a forced cluster guards."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

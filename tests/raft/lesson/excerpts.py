@@ -1,7 +1,5 @@
 """Quotes functions of the core in the lesson."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 from textwrap import dedent

@@ -1,7 +1,5 @@
 """Finds the runs and excerpts in the lesson's page, and replaces them with the core's current behavior and source."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

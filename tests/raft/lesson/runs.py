@@ -1,7 +1,5 @@
 """The scenarios of the lesson. Each asserts the outcome that the page's text relies on."""
 
-from __future__ import annotations
-
 from tests.raft.lesson.story import SERVER, Story
 from tests.raft.traces.group import ELECTION_TICK
 from trioetcd.raft import ConfChange, ConfChangeType, MessageType

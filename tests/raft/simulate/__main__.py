@@ -1,7 +1,5 @@
 """Runs seeds and prints statistics. If a rule is violated, prints the rule and how to reproduce the failure."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

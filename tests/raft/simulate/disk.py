@@ -1,7 +1,5 @@
 """A member's disk. Writes are readable immediately, but durable only after a sync."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Runs many seeds in several processes, and sums their results."""
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 from collections import Counter

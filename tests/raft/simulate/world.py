@@ -1,7 +1,5 @@
 """One run: an event queue in simulated time, a period of faults, and then healing. Rules are checked throughout."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Compare transcripts with the core's behavior, or regenerate them."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

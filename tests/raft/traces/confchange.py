@@ -1,7 +1,5 @@
 """The commands of confchange transcripts: simple, enter-joint, leave-joint on one configuration."""
 
-from __future__ import annotations
-
 from tests.raft.traces import describe
 from tests.raft.traces.transcript import Case
 from trioetcd.raft import ConfChangeRefused, ConfChangeSingle, ProgressStatus

@@ -1,7 +1,5 @@
 """Formats the core's values as the transcripts do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from trioetcd.raft import (

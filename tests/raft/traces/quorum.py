@@ -4,8 +4,6 @@ Each result is also computed in other ways, such as by counting or with the halv
 which fails the transcript.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from tests.raft.traces.transcript import Case, TranscriptError

@@ -1,7 +1,5 @@
 """Finds and executes transcripts, and compares or regenerates their output."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

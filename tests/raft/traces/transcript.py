@@ -10,8 +10,6 @@ Output that contains blank lines is enclosed in two double fences (`----` twice)
 command's line continues it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A simulated member behind a server that can use real sockets."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 from tests.frontend.grpc.rig import serving

@@ -1,7 +1,5 @@
 """Requests that wait for their turn keep their order, and are dropped if their client gives up."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from random import Random

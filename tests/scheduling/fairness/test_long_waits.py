@@ -1,7 +1,5 @@
 """Requests are served as usual after a long wait for their turn, and still one turn at a time."""
 
-from __future__ import annotations
-
 import json
 import select
 import socket

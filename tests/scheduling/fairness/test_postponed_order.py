@@ -1,7 +1,5 @@
 """Requests that were postponed behind unread responses keep their place, and the frames that wait for a turn."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import h2.settings

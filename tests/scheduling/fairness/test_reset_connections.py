@@ -1,7 +1,5 @@
 """The kernel forgets the address of a connection that was reset, but still delivers its data."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from pathlib import Path

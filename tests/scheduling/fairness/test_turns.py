@@ -1,7 +1,5 @@
 """Budgets, deferred steps and the round-robin lock, without a member."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from itertools import groupby

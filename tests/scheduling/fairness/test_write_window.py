@@ -1,7 +1,5 @@
 """Each client's share of the log and of the queue of waiting writes."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from itertools import count
 from random import Random

@@ -1,7 +1,5 @@
 """Helpers that send requests to a state machine on behalf of users."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.storage import applying

@@ -1,7 +1,5 @@
 """Changes to users and roles give the responses and auth revisions recorded from etcd 3.5.1."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.storage.auth.asking import HASHED, READ, READWRITE, WRITE, do, enable, grant, new_machine, refused

@@ -1,7 +1,5 @@
 """Unions of grants match a simple model that checks every key in the range."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The auth store in the state machine: restarts, snapshots, tokens, and token invalidation."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from tests.storage.auth.asking import (

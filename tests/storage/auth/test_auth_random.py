@@ -1,7 +1,5 @@
 """Random requests from random users match a simple model, also across restarts and snapshots."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Syncing files by name, and the commands that rely on it."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

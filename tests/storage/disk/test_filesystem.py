@@ -1,7 +1,5 @@
 """The real and the in-memory file system behave the same for the operations that the WAL uses."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """File systems that lack some operations."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A barrier writes back the engine's log in steps, and still reports every error."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The write buffer is invisible to readers, and the engine behind it only ever holds a prefix of the batches."""
 
-from __future__ import annotations
-
 from random import Random
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Both engines behave the same, LevelDB's unsafe defaults are overridden, and corruption is reported."""
 
-from __future__ import annotations
-
 import resource
 import stat
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Receiving engines: concurrent transfers, and cleanup of abandoned ones."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Open views and LevelDB's own files use a bounded amount of disk space."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """An engine transfer is either exact or rejected."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A directory sync that fails while a snapshot is installed stops the member, and a restart recovers."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Known bugs of LevelDB and plyvel do not reach the engine's users."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor

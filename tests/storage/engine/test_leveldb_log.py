@@ -4,8 +4,6 @@ Each batch is numbered and sets the index, like the state machine's batches. Aft
 exactly the batches up to its index.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writeback starts while a table grows, and files that LevelDB deletes are released in another thread."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

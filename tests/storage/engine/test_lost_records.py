@@ -1,7 +1,5 @@
 """A table that is damaged while LevelDB has it open yields all data or an error, and an intact store no error."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """A standby's staged snapshot is kept outside LevelDB, and reads like any other value."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Writes bbolt files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from trioetcd.storage.etcd_files.bolt_writer import BoltWriter

@@ -1,7 +1,5 @@
 """Writes logs in etcd's format."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from struct import pack
 

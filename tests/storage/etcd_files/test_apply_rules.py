@@ -1,7 +1,5 @@
 """Which requests in etcd's WAL are replayed, skipped, or reported as undecidable."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.api import messages as m

@@ -1,7 +1,5 @@
 """bbolt files round-trip, and corruption is reported."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """A restore by etcd 3.4 leaves the former members in the database. Only Raft's configuration can rule them out."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reading etcd's WAL: overwritten entries, torn writes and corruption."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """etcd may start a WAL segment immediately after it records a leader's snapshot."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import google_crc32c

@@ -1,7 +1,5 @@
 """Data directories of etcd members that received a leader's snapshot, and have no .snap file for it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import google_crc32c

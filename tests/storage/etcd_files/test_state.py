@@ -1,7 +1,5 @@
 """A member's state survives a round trip through etcd's database format."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Importing etcd's v2 store from a snapshot file and the WAL."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Comparing histories: real clusters go through each event, and a copy's stored history is compared with the result."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -5,8 +5,6 @@ Requires Linux and a C compiler.
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import gc

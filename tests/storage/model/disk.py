@@ -7,8 +7,6 @@ After a power loss:
   include a rename, or if a manifest keeps an unsynced edit, because LevelDB relies on that.
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 import shutil

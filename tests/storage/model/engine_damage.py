@@ -1,7 +1,5 @@
 """Steps that damage files. The engine must report it, and never return wrong data."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing, suppress

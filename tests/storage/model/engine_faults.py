@@ -1,7 +1,5 @@
 """Steps in which system calls fail or the process is killed. Whatever was reported as durable must survive."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Steps that merge tables, reopen the database and free disk space."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -1,7 +1,5 @@
 """Compares the write buffer, LevelDB and the engine's directory with a dict, through several lives."""
 
-from __future__ import annotations
-
 import gc
 
 from tests.storage.model.engine_damage import DamageSteps

@@ -1,7 +1,5 @@
 """Steps that try to revive deleted keys through LevelDB issue 887, and that check the parsers behind its repair."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Opening, writing and reading the write buffer and LevelDB, compared with a dict."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Steps that send, receive and install snapshots."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing, suppress
 from itertools import chain, count
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Makes the storage code's own file operations fail, or stops it at one of them as if the process were killed."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

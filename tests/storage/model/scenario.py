@@ -1,7 +1,5 @@
 """What both scenarios share: random settings, the engine's directory, crashes, and recovery as a member does it."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

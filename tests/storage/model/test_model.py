@@ -1,7 +1,5 @@
 """A short run of the storage model test. `tests/installation` repeats it with the other LevelDB binding."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Runs another thread's work between two lines of the engine, where a real race would need luck."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait

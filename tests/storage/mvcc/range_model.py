@@ -1,7 +1,5 @@
 """Random writes and ranges, and a simple model of the range reader."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from random import Random

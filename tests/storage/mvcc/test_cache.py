@@ -1,7 +1,5 @@
 """The record cache keeps entries that are in use, within one size limit."""
 
-from __future__ import annotations
-
 from trioetcd.api.schema import Encoding
 from trioetcd.storage.mvcc.cache import RecordCache
 from trioetcd.storage.mvcc.encodings import json_of

@@ -1,7 +1,5 @@
 """Filters, sorts and comparisons read each record once, and the numbers that they cache never change a result."""
 
-from __future__ import annotations
-
 import operator
 from dataclasses import replace
 from random import Random

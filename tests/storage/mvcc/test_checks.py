@@ -1,7 +1,5 @@
 """Stateless request validation."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

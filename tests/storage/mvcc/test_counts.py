@@ -1,7 +1,5 @@
 """Operation counts match the metrics recorded from etcd 3.5.1."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.storage.applying import do

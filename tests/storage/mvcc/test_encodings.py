@@ -1,7 +1,5 @@
 """Encoding a record directly gives the same bytes as encoding its `KeyValue`."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The estimate of the index's memory follows every kind of change, and the index keeps within it."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 

@@ -1,7 +1,5 @@
 """A store with gaps refuses the skipped revisions, and serves the history on both sides of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.state_checks import copy_of

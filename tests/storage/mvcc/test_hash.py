@@ -1,7 +1,5 @@
 """Incremental HashKV with concurrent writes. test_store_beside_etcd compares the hashes with etcd's."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """The index's tables shrink when their keys are compacted."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """The shortcuts for large revisions agree with the general encoder at every length of a varint."""
 
-from __future__ import annotations
-
 from random import Random
 
 from trioetcd.api import messages as m

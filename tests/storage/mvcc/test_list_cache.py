@@ -1,7 +1,5 @@
 """Lists are served from the cache, within its limit, and never with the records of another history."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Sequence
 from dataclasses import replace

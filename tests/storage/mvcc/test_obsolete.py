@@ -1,7 +1,5 @@
 """Compacted records may linger in the engine without affecting the state, its size in use, or its snapshots."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Pages at a revision beyond the journal have exact counts, and do not each scan the rest of their range."""
 
-from __future__ import annotations
-
 import tracemalloc
 from dataclasses import replace
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The range index matches a linear search."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

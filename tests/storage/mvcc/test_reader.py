@@ -1,7 +1,5 @@
 """The range reader matches a simple model, whatever is written and compacted between its steps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """A watch or a hash notices any one missing record, although revisions are not consecutive and differ in size."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

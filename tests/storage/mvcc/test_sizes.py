@@ -1,7 +1,5 @@
 """Compaction knows the size of each record that it drops, without reading the record."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 

@@ -1,7 +1,5 @@
 """The state machine and a real etcd give the same responses and HashKV for the same requests."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

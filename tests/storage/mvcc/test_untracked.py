@@ -1,7 +1,5 @@
 """The garbage collector does not scan the lists of the key index that grow with the data."""
 
-from __future__ import annotations
-
 import gc
 from random import Random
 

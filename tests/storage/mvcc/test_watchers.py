@@ -1,7 +1,5 @@
 """Watchers give etcd's responses, and keep its guarantees with slow readers and compactions."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from itertools import chain, islice
 from types import SimpleNamespace

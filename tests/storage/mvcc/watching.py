@@ -1,7 +1,5 @@
 """A state machine with watch streams, driven by hand."""
 
-from __future__ import annotations
-
 from tests.storage.applying import do
 from trioetcd.api import messages as m
 from trioetcd.storage.engine.memory import MemoryEngine

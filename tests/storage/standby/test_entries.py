@@ -1,7 +1,5 @@
 """No Standby request, however wrong, raises while it is applied or leaves a state that cannot be loaded."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

@@ -1,7 +1,5 @@
 """The table of a standby's states, its diagram in the manual, and the states that earlier releases stored."""
 
-from __future__ import annotations
-
 import re
 from itertools import product
 

@@ -1,7 +1,5 @@
 """A random committed log, with the model's results and a machine that applies it without slices or buffers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Responses, reads and hashes that advance one slice at a time, and are then compared with the model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, groupby
 from typing import Any

@@ -1,7 +1,5 @@
 """A client of a watch stream, which checks each response against the model as it takes it from the queue."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, deque
 from dataclasses import dataclass

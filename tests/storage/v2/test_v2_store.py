@@ -1,7 +1,5 @@
 """The v2 store: the engine matches memory, views do not change, and removed directories are fully deleted."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """The WAL returns what was written, and rejects corruption."""
 
-from __future__ import annotations
-
 import errno
 import re
 import stat

@@ -5,8 +5,6 @@ that had been synced. Each copy is crashed in every mode and opened. All synced 
 most a prefix of the unsynced data. A crash by itself must never make the WAL fail to open.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path

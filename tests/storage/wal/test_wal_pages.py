@@ -1,7 +1,5 @@
 """A page of the WAL is decoded without yielding, so its number of entries must be bounded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

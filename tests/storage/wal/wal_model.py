@@ -1,7 +1,5 @@
 """Compare the WAL, its index and the snapshot files with a model, through writes, crashes, failed syncs and damage."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Iterator

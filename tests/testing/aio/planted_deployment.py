@@ -6,8 +6,6 @@
 It was written after the odds of `random_faults` had been fixed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

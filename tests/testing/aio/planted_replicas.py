@@ -4,8 +4,6 @@ They were written after the odds of `random_faults` had been fixed. They use the
 `SECONDS` inside `faults`. Each returns how much work has taken effect, or raises `Violation`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import count

@@ -1,7 +1,5 @@
 """The default `random_faults()` finds the bugs that need SIGTERM or distinct host names, and the fix passes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.seeds import drawn_seeds

@@ -1,7 +1,5 @@
 """The default `random_faults()` finds the bugs that need a frozen or crashed replica, and correct programs pass."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.seeds import drawn_seeds

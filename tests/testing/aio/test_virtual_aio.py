@@ -1,7 +1,5 @@
 """Asyncio programs on `AioVirtualEtcd`: their clients reach the simulation, and all other clients are refused."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """The FastAPI service of docs/FRAMEWORKS.md, unchanged, as two workers on `virtual_etcd_aio`."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import asynccontextmanager, suppress

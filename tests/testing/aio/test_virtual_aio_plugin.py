@@ -1,7 +1,5 @@
 """The virtual fixtures in a user's project: beside other plugins, with the wrong library, and across processes."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

@@ -1,7 +1,5 @@
 """The ways in which a bucket can lose an object, or a whole generation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

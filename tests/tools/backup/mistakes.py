@@ -10,8 +10,6 @@ must keep three rules:
 - When a restore asks for `--generation`, that flag works for each generation that it names.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tempfile

@@ -6,8 +6,6 @@ The first backup stalls before a chosen request, and the second starts then. A s
 the latency of every other request, which responses are lost, and whether the first backup is killed instead.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import threading

@@ -1,7 +1,5 @@
 """A backup notices a replaced source, and never mistakes its own restart for one."""
 
-from __future__ import annotations
-
 import re
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Continuous backup of a cluster in memory to real files, restored with the real commands."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

@@ -6,8 +6,6 @@ Each test tries every fault on every object of a backup with four generations:
     3, 4   the second run, after a compaction or a wipe, with a scheduled snapshot
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """A backup never restores the wrong state silently, and survives copies, retention and a full disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A backup is healthy only while its destination can restore a recent state."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

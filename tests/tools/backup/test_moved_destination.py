@@ -1,7 +1,5 @@
 """A backup continues in a directory that another program has copied, and has not synced."""
 
-from __future__ import annotations
-
 from tests.harness.syncs import Syncs
 from tests.tools.backup.backups import Backups
 

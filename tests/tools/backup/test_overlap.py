@@ -1,7 +1,5 @@
 """Two backups on one bucket lose nothing, whatever the server does with `If-None-Match`."""
 
-from __future__ import annotations
-
 import errno
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """`backup restore-prefix` changes only what its plan showed."""
 
-from __future__ import annotations
-
 import signal
 from io import BytesIO
 from pathlib import Path

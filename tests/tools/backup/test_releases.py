@@ -1,7 +1,5 @@
 """Backups that the real earlier releases wrote still list, verify, restore and continue."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

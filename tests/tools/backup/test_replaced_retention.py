@@ -1,7 +1,5 @@
 """Retention keeps the last generation from before the source was replaced."""
 
-from __future__ import annotations
-
 import errno
 import json
 import re

@@ -1,7 +1,5 @@
 """Retention survives a clock that jumps, and still deletes generations after a pause."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """Of two encrypted backups on one bucket, the newer continues."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import asynccontextmanager
 

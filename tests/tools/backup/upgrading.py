@@ -1,7 +1,5 @@
 """Records and checks a backup, with the `backup run` of any release."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

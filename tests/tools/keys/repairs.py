@@ -1,7 +1,5 @@
 """Lets a test act between the writes of a command that puts keys back."""
 
-from __future__ import annotations
-
 from itertools import batched
 
 from trioetcd.api import messages as m

@@ -1,7 +1,5 @@
 """A private copy may be partial, stale or shared, and must neither lose a key nor bring back a wrong one."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

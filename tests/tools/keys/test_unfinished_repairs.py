@@ -1,7 +1,5 @@
 """A repair loses no key if it stops early, or if its own writes cause a compaction."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

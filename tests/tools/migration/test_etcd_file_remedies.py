@@ -1,7 +1,5 @@
 """The advice that `utl import` and the conversion give about etcd's files leads to a member with the data."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """etcd's snapshots and data directories convert to trioetcd's and back, with their full history."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`trioetcd restore` leaves a snapshot that a real member restores at its next start."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The usual mistakes with `trioetcd restore` are refused or named, and their printed cures work."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

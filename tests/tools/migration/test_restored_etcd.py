@@ -1,7 +1,5 @@
 """Data directories that a real etcd 3.4 restored and then ran on. Their databases still list the former members."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

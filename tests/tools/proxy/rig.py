@@ -1,7 +1,5 @@
 """A complete gRPC proxy on the in-memory network, and a gRPC client that sends exactly what a test tells it to."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The TCP gateway relays bytes in both directions, skips unreachable members, and runs until a signal arrives."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

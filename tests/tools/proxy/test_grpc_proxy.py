@@ -1,7 +1,5 @@
 """The gRPC proxy on an in-memory cluster: coalescing, transparency to clients, and the command."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

@@ -1,7 +1,5 @@
 """The proxy fans out responses that arrive together in bursts, and its clients cannot tell."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from random import Random
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 etcd ignores such a request while a watch on its stream starts after the current revision.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Both routes lead to one member. Reads and watches take both routes; each write takes one of them, chosen at random.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import AsyncExitStack
 from dataclasses import replace

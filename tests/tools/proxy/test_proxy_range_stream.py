@@ -1,7 +1,5 @@
 """A streamed range fits into a default gRPC client's messages, whether it comes from a member or from the proxy."""
 
-from __future__ import annotations
-
 import pytest
 from trio.testing import MockClock
 

@@ -1,7 +1,5 @@
 """A replay's older headers affect no other watcher of the proxy."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from random import Random
 from types import SimpleNamespace

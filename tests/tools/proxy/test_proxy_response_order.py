@@ -1,7 +1,5 @@
 """The gRPC proxy in front of etcd's own proxy, which responds to a stream's requests in any order."""
 
-from __future__ import annotations
-
 import math
 import sys
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Clients of the gRPC proxy see what they would see if they were connected to a member."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

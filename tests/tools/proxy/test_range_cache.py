@@ -1,7 +1,5 @@
 """The proxy's cache of serializable reads is bounded by size."""
 
-from __future__ import annotations
-
 import pytest
 
 from trioetcd.api import messages as m

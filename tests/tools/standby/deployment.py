@@ -1,7 +1,5 @@
 """Creates the real clusters that docs/STANDBY.md describes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

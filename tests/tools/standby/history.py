@@ -1,7 +1,5 @@
 """Follows every request that either cluster applies, and checks the invariants that span both clusters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -13,8 +13,6 @@ ancestry of each cluster's data. After each step it checks three rules:
 At the end, it follows the advice in the error messages until every standby is in sync.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tempfile

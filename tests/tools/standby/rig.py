@@ -1,7 +1,5 @@
 """A source and a standby cluster in memory, each on its own network."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import deepcopy

@@ -22,8 +22,6 @@ Requests that arrive after their command has ended are covered by `simulation.py
 """
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import gc
 import math

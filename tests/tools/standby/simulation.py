@@ -6,8 +6,6 @@
 and the operators were told.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections import Counter

@@ -1,7 +1,5 @@
 """Standbys that earlier releases wrote continue after an upgrade. Supported releases also mix, and roll back."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from dataclasses import replace

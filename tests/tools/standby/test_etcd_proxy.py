@@ -1,7 +1,5 @@
 """etcd's gRPC proxy merges a new watch into one that a compaction has ended, where it receives nothing."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

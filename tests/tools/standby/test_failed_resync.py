@@ -1,7 +1,5 @@
 """A resync or a rejoin that cannot finish stops no member, loses no data, and names a remedy that works."""
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import AsyncIterator

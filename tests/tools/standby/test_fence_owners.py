@@ -1,7 +1,5 @@
 """A fence belongs to one standby and one attempt, and the alarm of a member is not a fence."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`promote --force` needs evidence that the source cannot accept writes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from dataclasses import replace

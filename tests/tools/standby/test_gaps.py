@@ -1,7 +1,5 @@
 """Standbys beside the revisions that a forced start skips."""
 
-from __future__ import annotations
-
 import pytest
 from trio.testing import MockClock
 

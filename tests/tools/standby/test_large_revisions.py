@@ -1,7 +1,5 @@
 """A source that lacks the memory for one revision's events cancels the watch, although it has compacted nothing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path

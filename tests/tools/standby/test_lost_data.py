@@ -1,7 +1,5 @@
 """Members of a cluster that was created from a snapshot may not start with empty disks as if they were new."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path

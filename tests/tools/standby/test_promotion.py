@@ -1,7 +1,5 @@
 """Promotion loses no write, and leaves at most one cluster writable however it fails."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The advice in the errors of `promote`, `follow` and `rejoin` works in the state that printed it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

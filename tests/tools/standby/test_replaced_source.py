@@ -1,7 +1,5 @@
 """A source that has lost data never overwrites its standby without confirmation, and an intact one needs none."""
 
-from __future__ import annotations
-
 import re
 from contextlib import nullcontext
 

@@ -1,7 +1,5 @@
 """A standby copies its source exactly, serves nothing that must be current, and notices a different history."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from random import Random

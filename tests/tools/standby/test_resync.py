@@ -1,7 +1,5 @@
 """A standby recovers from a snapshot, and a former source becomes a standby, without losing data unasked."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """A standby and a backup whose watch is canceled."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Runs every command in STANDBY.md, as written, on clusters that are secured as in the tutorial."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """A slice of `sequences.py`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.tools.standby.sequences import VERBS, search

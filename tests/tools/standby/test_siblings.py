@@ -1,7 +1,5 @@
 """A source has two standbys. After one is promoted, the other must not become a second writable cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Runs the commands in STANDBY.md against real etcd and trioetcd processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

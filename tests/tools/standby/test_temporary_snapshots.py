@@ -1,7 +1,5 @@
 """Downloaded snapshots are not encrypted, so they have no name under which a killed process could leave them."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable

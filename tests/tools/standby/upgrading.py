@@ -1,7 +1,5 @@
 """A source and a standby whose data can be frozen, and the steps that writing and opening that data share."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A source, two standbys and an unrelated cluster, whose state can be saved, restored and summarized."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy

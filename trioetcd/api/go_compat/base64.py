@@ -3,8 +3,6 @@
 Padding is either required or forbidden. CR and LF are skipped anywhere, and unused trailing bits are ignored.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import pybase64

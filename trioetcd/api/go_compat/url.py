@@ -4,8 +4,6 @@ Like etcd, this accepts some URLs that cannot be dialed, such as those with user
 peer is unreachable.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -6,8 +6,6 @@ works in slices, and explains each error. `misleading.py` lists the few mistakes
 and this codec refuses.
 """
 
-from __future__ import annotations
-
 from trioetcd.api.json_codec.compiled import decode_single
 from trioetcd.api.json_codec.decoder import decode, decode_in_slices, decode_unsliced
 from trioetcd.api.json_codec.encoder import encode, encode_stream_result, encode_watch_response

@@ -4,8 +4,6 @@ The functions raise ValueError or TypeError for any input that Go might treat di
 `general.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ error. That includes input that msgspec rejects but Go allows: invalid UTF-8, un
 a double, and very deep nesting.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator
 from typing import Final

@@ -7,8 +7,6 @@ and `&`.
 All encoders append to one list that is joined at the end, so nesting causes no extra copies of large values.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Builds decoding errors, and encodes errors in the unary and streaming formats of etcd 3.5's JSON gateway."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

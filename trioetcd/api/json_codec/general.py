@@ -6,11 +6,9 @@ value counted as long. Unknown fields are skipped, so a hostile body with a mill
 objects.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from pybase64 import b64decode
 
@@ -25,8 +23,6 @@ from trioetcd.api.schema import NESTING_MAX, FieldSpec, WireType, fields_of
 from trioetcd.scheduling.slicing import Slices
 from trioetcd.util.varint import varint_size
 
-T = TypeVar("T")
-
 _GAP: Final = re.compile(rb"[ \t\r\n,:]*+")
 _SCALAR: Final = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[^ \t\r\n,:{}\[\]"]++')
 _BRACKETS: Final = re.compile(  # a run of strings and containers that hold only numbers, or one bracket
@@ -35,7 +31,7 @@ _BRACKETS: Final = re.compile(  # a run of strings and containers that hold only
 _PARTS_PER_SLICE: Final = 256
 _DROPPED_PER_SLICE: Final = 4096
 _STRING_SLICE_BYTES: Final = 65_536
-Part = tuple[int, int] | None
+type Part = tuple[int, int] | None
 
 
 class _Place(NamedTuple):
@@ -78,7 +74,7 @@ class _Decoder:
         self._long_bytes = scanner.long_bytes
         self._size_max = size_max
 
-    def message(self, cls: type[T], start: int, end: int, place: _Place) -> Slices[tuple[T, int]]:
+    def message[T](self, cls: type[T], start: int, end: int, place: _Place) -> Slices[tuple[T, int]]:
         """Decode the message between two offsets, and return it with its protobuf size."""
         text, depth = self._text, place.depth
         if text.startswith(b"null", start):
@@ -113,7 +109,7 @@ class _Decoder:
             raise rule.error(misleading)
         return message, size
 
-    def _build(self, cls: type[T], members: dict[str, tuple[int, int]], depth: int) -> Slices[tuple[T, int]]:
+    def _build[T](self, cls: type[T], members: dict[str, tuple[int, int]], depth: int) -> Slices[tuple[T, int]]:
         values: dict[str, Any] = {}
         sizes: dict[str, int] = {}  # saves measuring lists and nested messages twice
         chosen: dict[str, str] = {}

@@ -5,8 +5,6 @@ quoted integer. From later releases: integers with a fraction or exponent, unpad
 names.
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal, InvalidOperation
 from typing import Final

@@ -3,8 +3,6 @@
 `_TABLE` is the state machine: for each state, the bytes that may follow and the state that each leads to.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Incrementally decodes a sequence of JSON values, such as watch or keep-alive requests."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Final
 

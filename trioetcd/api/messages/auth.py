@@ -1,7 +1,5 @@
 """Messages of the Auth service, which manages users, roles, permissions and tokens."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from trioetcd.api.messages.common import ResponseHeader

@@ -1,7 +1,5 @@
 """Messages of the Cluster service, which manages membership."""
 
-from __future__ import annotations
-
 from trioetcd.api.messages.common import ResponseHeader
 from trioetcd.api.schema import MaybeNone, boolean, message, nested, string, uint64
 

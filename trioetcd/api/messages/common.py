@@ -1,7 +1,5 @@
 """Messages that several services share."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from trioetcd.api.schema import MaybeNone, bytes_, enum, enumeration, int64, message, nested, uint64

@@ -1,7 +1,5 @@
 """Messages of the Election service."""
 
-from __future__ import annotations
-
 from trioetcd.api.messages.common import KeyValue, ResponseHeader
 from trioetcd.api.schema import MaybeNone, bytes_, int64, message, nested
 

@@ -1,7 +1,5 @@
 """Messages of the Lease service. All TTLs are in seconds."""
 
-from __future__ import annotations
-
 from trioetcd.api.messages.common import ResponseHeader
 from trioetcd.api.schema import MaybeNone, boolean, bytes_, int64, message, nested, string
 

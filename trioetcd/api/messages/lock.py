@@ -1,7 +1,5 @@
 """Messages of the Lock service."""
 
-from __future__ import annotations
-
 from trioetcd.api.messages.common import ResponseHeader
 from trioetcd.api.schema import MaybeNone, bytes_, int64, message, nested
 

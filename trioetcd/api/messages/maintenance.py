@@ -1,7 +1,5 @@
 """Messages of the Maintenance service: status, alarms, hashes, snapshots and downgrades."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from trioetcd.api.messages.common import ResponseHeader

@@ -1,7 +1,5 @@
 """Messages of the Watch service."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from trioetcd.api.messages.common import Event, ResponseHeader

@@ -6,8 +6,6 @@ response then takes 10 µs, compared with 7 µs here. Google's parser also canno
 stored records without decoding them. The tests use it as the reference implementation.
 """
 
-from __future__ import annotations
-
 from trioetcd.api.proto_codec.decoder import decode
 from trioetcd.api.proto_codec.encoder import encode, encode_watch_response, encode_watched_event, encoded_size
 from trioetcd.api.proto_codec.large import UNSLICED_BYTES_MAX, decode_in_slices

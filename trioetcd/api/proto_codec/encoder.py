@@ -11,8 +11,6 @@ For speed, a tag and the first byte of its value come from a single lookup table
 cache. A number is checked against the range of its field when it enters that cache.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Decodes large protobuf messages in slices of about a millisecond, by feeding pieces to the generated decoders."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

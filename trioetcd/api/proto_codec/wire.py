@@ -3,8 +3,6 @@
 A tag is `number << 3 | wire type`. Wire type 0 is a varint; wire type 2 is a length followed by that many bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`backup list` and `backup log`."""
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64encode

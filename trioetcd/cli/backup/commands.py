@@ -1,7 +1,5 @@
 """The `trioetcd backup` group, and `backup run`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

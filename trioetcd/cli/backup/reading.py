@@ -1,7 +1,5 @@
 """The options and the progress output of the commands that read a backup."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

@@ -1,7 +1,5 @@
 """`backup restore` and `backup verify`."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """How the backup commands stop on a signal: promptly, and without leaving decrypted data behind."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import signal

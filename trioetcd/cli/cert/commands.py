@@ -1,13 +1,11 @@
 """The `trioetcd cert` commands."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 from cryptography import x509
@@ -31,8 +29,6 @@ from trioetcd.cli.output_file import output_file
 from trioetcd.net.tls.names import parse_address
 from trioetcd.util import file_checks
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 _CA_DAYS: Final = 3650
 _LEAF_DAYS: Final = 365
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
@@ -52,7 +48,7 @@ _directory: Final = click.option(
 _name: Final = click.option("--name", help="Name of the files, without .pem and .key.")
 
 
-def _days(default: int) -> Callable[[F], F]:
+def _days[F: Callable[..., Any]](default: int) -> Callable[[F], F]:
     return click.option(
         "--days",
         "period",

@@ -9,8 +9,6 @@
 Files are replaced atomically, because a running member may read them at any time.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack

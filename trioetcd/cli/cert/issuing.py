@@ -3,8 +3,6 @@
 All keys are ECDSA P-256, which every TLS client supports and which is the cheapest to sign handshakes with.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

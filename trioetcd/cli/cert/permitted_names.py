@@ -3,8 +3,6 @@
 A client rejects a certificate if any of its names is forbidden, even one that the client does not connect to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `check datascale` command, which measures a member's memory use for a number of keys."""
 
-from __future__ import annotations
-
 import sys
 from random import Random
 from typing import Final, NamedTuple

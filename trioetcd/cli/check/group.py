@@ -1,7 +1,5 @@
 """The `check` command group."""
 
-from __future__ import annotations
-
 import click
 
 from trioetcd.cli.check.datascale import datascale

@@ -1,7 +1,5 @@
 """Workload sizes, setup and cleanup shared by `check perf` and `check datascale`."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """The `check perf` command, which tests write throughput and latency."""
 
-from __future__ import annotations
-
 import statistics
 import sys
 from collections import Counter

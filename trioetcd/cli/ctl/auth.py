@@ -1,7 +1,5 @@
 """The `auth`, `user` and `role` commands."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

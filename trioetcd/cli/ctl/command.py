@@ -6,8 +6,6 @@
 Errors are printed to stderr as `Error: TEXT`, with the exit codes in `exits.py`.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -16,7 +14,7 @@ from dataclasses import replace
 from functools import partial, wraps
 from math import inf
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 import trio
@@ -32,8 +30,6 @@ from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Una
 from trioetcd.client.client import open_channel
 from trioetcd.client.errors import FailedPrecondition
 from trioetcd.util.error_groups import first_error
-
-T = TypeVar("T")
 
 EXPOSES_LOGIN: Final = "using {0} would send the login without TLS; to allow that, add it to --endpoints"
 _MARGIN_SECONDS: Final = 0.2
@@ -87,7 +83,7 @@ class Invocation:
         async with open_client(self.settings, [endpoint], retries=retries) as client:
             yield client
 
-    async def query(self, endpoint: str, fetch: Callable[[Client], Awaitable[T]], *, seconds: float | None) -> T:
+    async def query[T](self, endpoint: str, fetch: Callable[[Client], Awaitable[T]], *, seconds: float | None) -> T:
         """Call a single endpoint with a timeout of its own, so that it cannot use up the time of the others.
 
         Raises `EtcdError`, also for a timeout.

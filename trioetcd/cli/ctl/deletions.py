@@ -1,7 +1,5 @@
 """Reads the deletions in the key history, for `undo` and `history --deletions`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

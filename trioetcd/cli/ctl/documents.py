@@ -4,8 +4,6 @@ Scalars stay as typed, so `no`, `1.10` and `010` are text. Only null and `!!bina
 and `<<` merges are expanded, and the limits apply to the result, because a small file can expand without bound.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

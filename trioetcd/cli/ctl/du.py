@@ -1,7 +1,5 @@
 """`du`: space used by each key prefix."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """Command failures and etcdctl's exit codes."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -1,7 +1,5 @@
 """Shell completion of keys and values."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Iterable
 
@@ -20,7 +18,7 @@ from trioetcd.client import Client, EtcdError
 _SECONDS_MAX = 0.7
 _ENTRIES_MAX = 1000
 
-_Read = Callable[[Client], Awaitable[None]]
+type _Read = Callable[[Client], Awaitable[None]]
 
 
 def complete_key(context: click.Context, _: click.Parameter, begun: str) -> list[CompletionItem]:

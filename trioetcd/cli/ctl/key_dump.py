@@ -5,8 +5,6 @@
 etcdctl omits every field that is zero or empty.
 """
 
-from __future__ import annotations
-
 import re
 from typing import IO, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Converts a nested YAML or JSON mapping to keys, for `import --format map`."""
 
-from __future__ import annotations
-
 from trioetcd.cli.ctl.documents import EXPANDED_BYTES_MAX, Document, Value, quote_key
 from trioetcd.tools.keys.lines import KeyLine
 

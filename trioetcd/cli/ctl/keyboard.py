@@ -1,7 +1,5 @@
 """Single key presses from the terminal."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The `lock` and `elect` commands."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Awaitable, Callable

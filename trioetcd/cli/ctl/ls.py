@@ -1,7 +1,5 @@
 """`ls`: one level of keys."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """Compares the keys of `import --format map` with those in the cluster. It only reads."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """Parses the member ID of a command, and names the ID to use if the argument is a member's name."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Scrapes a trioetcd or etcd member's metrics, and computes rates between two scrapes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final, NamedTuple
 

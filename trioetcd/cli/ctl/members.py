@@ -1,7 +1,5 @@
 """The `member` and `move-leader` commands."""
 
-from __future__ import annotations
-
 import re
 
 import click

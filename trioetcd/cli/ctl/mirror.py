@@ -1,7 +1,5 @@
 """The `make-mirror` command, which continuously copies keys to another cluster."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Fetches the plain HTTP pages of an endpoint, such as `/metrics` and `/health`."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Progress output for long-running commands."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

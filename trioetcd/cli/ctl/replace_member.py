@@ -1,7 +1,5 @@
 """Implements `trioetcd member replace`. The algorithm is in `join/replace.py`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from functools import partial

@@ -1,7 +1,5 @@
 """Parameter types for a time, which users give as a number of seconds, such as `30`, or a duration, such as `30s`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The `snapshot save` command."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

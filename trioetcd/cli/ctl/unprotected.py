@@ -1,7 +1,5 @@
 """Finds the ports and APIs that stay open when authentication is enabled. Only each member knows its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

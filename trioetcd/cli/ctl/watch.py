@@ -1,7 +1,5 @@
 """The `watch` command."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from subprocess import CalledProcessError

@@ -4,8 +4,6 @@ _etcd-client-ssl._tcp.example.com.   SRV  0 0 2379 m1.example.com.     https://m
 _etcd-client._tcp.example.com.       SRV  0 0 2379 m1.example.com.     http://m1.example.com:2379
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 

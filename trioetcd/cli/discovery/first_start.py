@@ -1,7 +1,5 @@
 """Runs the configured discovery method before a member's first start."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from trioetcd.config import MemberConfig

@@ -6,8 +6,6 @@
 The first `size` members to register form the cluster.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from typing import Final
@@ -27,7 +25,7 @@ from trioetcd.util.delays import DoublingDelay
 _PREFIX: Final = "/_etcd/registry"
 RETRY_SECONDS_MAX: Final = 30.0
 
-Keys = Mapping[bytes, tuple[int, bytes]]
+type Keys = Mapping[bytes, tuple[int, bytes]]
 """Maps each member's key to its create revision and value."""
 
 

@@ -7,8 +7,6 @@ SRV records contain no member names, so a member identifies its own record by ad
 everywhere, each member is named after its URL until it publishes its real name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

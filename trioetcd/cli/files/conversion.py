@@ -1,7 +1,5 @@
 """Shows the progress and the errors of the conversion that `trioetcd serve` starts on etcd's data directory."""
 
-from __future__ import annotations
-
 import click
 
 from trioetcd.cli.files.errors import explained

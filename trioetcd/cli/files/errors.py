@@ -1,7 +1,5 @@
 """Turns expected failures of offline commands into error messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

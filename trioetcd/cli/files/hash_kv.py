@@ -1,7 +1,5 @@
 """Implements `trioetcd utl hashkv`, the offline equivalent of `endpoint hashkv`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Implements `trioetcd utl defrag` and `migrate`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from functools import partial

@@ -1,7 +1,5 @@
 """Builds the configuration of a restored or imported member from its flags."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Prints the results of offline commands in etcdutl's formats."""
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The `recover` command, which reads the survivors' files and prints how to regain a quorum."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Shows the progress and the errors of the start that completes `trioetcd restore`."""
 
-from __future__ import annotations
-
 import click
 
 from trioetcd.cli.files.errors import explained

@@ -1,7 +1,5 @@
 """Commands that inspect stopped members: `check DIR` and `utl wal dump`."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Waits for files that another process has locked, as etcdutl does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from math import inf

@@ -4,8 +4,6 @@ The members' files are valid only as a set. All are staged and synced before the
 one of them also has the others, at least in their staged form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final

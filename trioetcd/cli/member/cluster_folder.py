@@ -9,8 +9,6 @@ are replaced, and all other paths stay as the user has set them. A former locati
 - in a folder that has not run here yet, one that lacks the data that this folder has; 0.8.0 recorded no location
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

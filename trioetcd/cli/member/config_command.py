@@ -1,7 +1,5 @@
 """Options and help of `trioetcd config`."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Implements `trioetcd config show`, which prints settings as YAML with their sources as comments."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

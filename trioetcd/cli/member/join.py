@@ -1,7 +1,5 @@
 """Implements `trioetcd join`: a member adds itself as a learner, starts, and requests its own promotion."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial

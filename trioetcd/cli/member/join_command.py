@@ -1,7 +1,5 @@
 """Options and help of `trioetcd join`."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import click

@@ -5,8 +5,6 @@ trioetcd takes the one that `--initial-cluster` names. Only a start that would o
 needs no inference, because it finds the URLs in its log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

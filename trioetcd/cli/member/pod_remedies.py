@@ -4,8 +4,6 @@ Such a member shares its command with the others, and nobody can reach its files
 changed on its way out, because remedies come from layers that know nothing of the process, and from stored marks.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

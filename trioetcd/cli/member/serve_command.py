@@ -1,7 +1,5 @@
 """Options and help of `trioetcd serve`. The server is imported only when the command runs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

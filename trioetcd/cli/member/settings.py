@@ -1,7 +1,5 @@
 """Looks up a member's settings, with the paths that depend on where it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

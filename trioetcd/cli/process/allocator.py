@@ -7,8 +7,6 @@ costs up to a quarter of the CPU time. Threads also get separate arenas, whose f
 glibc does not return free memory from the middle of the heap unless asked, which `release_free_memory` does.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import sys

@@ -8,8 +8,6 @@ installed through ctypes and runs in the faulting thread, which is inside LevelD
 allocator lock. If the handler faults or hangs, the process is still terminated.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

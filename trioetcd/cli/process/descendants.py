@@ -7,8 +7,6 @@ its descendants (PR_SET_CHILD_SUBREAPER in prctl(2)). Elsewhere, an orphan is mi
 Once this process has died, its orphans belong to `init`. Linux still shows the environment that they inherited.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import subprocess

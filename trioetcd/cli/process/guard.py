@@ -9,8 +9,6 @@ and only then does the guard import anything. PR_SET_PDEATHSIG would reach only 
 The guard's command line does not name this package, so a `pkill -f` that is meant for this process spares it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -5,8 +5,6 @@ closing a nursery or a cancel scope, that ends in a traceback or a hang. Trio's 
 `restrict_keyboard_interrupt_to_checkpoints`, never interrupts a command that waits for its input or for a full pipe.
 """
 
-from __future__ import annotations
-
 import inspect
 import signal
 import sys

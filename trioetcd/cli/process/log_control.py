@@ -4,8 +4,6 @@ SIGHUP reopens the log files after external rotation. Without log files, it keep
 task tree.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Sequence
 from typing import Final

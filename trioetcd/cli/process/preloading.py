@@ -4,8 +4,6 @@ They are imported late to keep the start fast. But an upgrade may replace the pa
 would then fail to import them, or mix two releases.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Final
 

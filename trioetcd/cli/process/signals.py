@@ -1,7 +1,5 @@
 """The first SIGTERM or SIGINT shuts the member down gracefully, and a second one exits immediately."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -5,8 +5,6 @@ arrive after the command has stopped listening, while it releases a lease or flu
 a signal handler that outlives the receiver. SIG_IGN would be inherited by children, and would never expire.
 """
 
-from __future__ import annotations
-
 import atexit
 import signal
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """Signals a tree of processes, and waits until they have exited."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Makes the standard streams behave as they do in Go, whatever state the parent process has left them in."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -8,8 +8,6 @@ The rest of the area would appear as empty arguments, so its end is moved with P
 no privilege, unlike PR_SET_MM_ARG_END, but takes the addresses of all other areas too.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -1,7 +1,5 @@
 """Builds and runs the gateway for `trioetcd gateway start`."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Sequence

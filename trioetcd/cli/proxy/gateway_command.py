@@ -1,7 +1,5 @@
 """Options and help of `trioetcd gateway start`. The flags match etcd's."""
 
-from __future__ import annotations
-
 import click
 
 from trioetcd.cli.ctl.settings import Duration

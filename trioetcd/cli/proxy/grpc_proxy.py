@@ -1,7 +1,5 @@
 """Builds and runs the proxy for `trioetcd grpc-proxy start`."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

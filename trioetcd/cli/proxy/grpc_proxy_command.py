@@ -1,7 +1,5 @@
 """Options and help of `trioetcd grpc-proxy start`. The flags match etcd's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The `--endpoints` of the gateway and the gRPC proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Support shared by `trioetcd standby` and `trioetcd backup`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """Process handling for `standby promote`, which must not leave a fence or a running script behind."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Keeps a promotion from dropping the source's v2 keys, which no standby replicates."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 import trio

@@ -1,7 +1,5 @@
 """The caller's side of the blocking client's blocks: entering, leaving, and giving up at any point in between."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Generator
 from types import TracebackType

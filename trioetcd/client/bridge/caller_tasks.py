@@ -1,7 +1,5 @@
 """The task, if any, in which a program calls the blocking client."""
 
-from __future__ import annotations
-
 import sys
 from contextvars import Context
 from typing import Any, Final

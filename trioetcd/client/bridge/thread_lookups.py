@@ -4,8 +4,6 @@ That cache belongs to the process, and Trio empties it in a hook of `os.fork`. u
 so a worker would pass its lookups to a thread that only its parent has.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

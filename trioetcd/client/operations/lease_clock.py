@@ -6,8 +6,6 @@ application's own clock still sets the pace. A mock clock gets no addition, beca
 A sleeping event loop cannot notice a resume, so one task per loop polls for it while any deadline is pending.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Final

@@ -7,8 +7,6 @@ The API cannot revoke a lease only if it is empty, so a key that is attached bet
 deleted. A program that has just read the lease's ID may be about to attach one, or to revoke it, so the check waits.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Sees through `NewType` and the `type` statement."""
 
-from __future__ import annotations
-
 from typing import Any, get_args, get_origin
 
 

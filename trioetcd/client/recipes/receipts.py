@@ -8,8 +8,6 @@ Only the history matters, so all consumers share one receipt key, and any of the
 so soon after a removal. If it dies first, the next consumer that finds the queue empty deletes the key (see `backlog`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -32,7 +30,7 @@ from trioetcd.client.transport.failures import Meaning, meaning_of, persist
 _PAUSE_SECONDS: Final = 0.1
 """The time between deletions of receipts, so that a busy consumer writes about once per item."""
 
-Send = Callable[[Sequence[m.RequestOp]], Awaitable[m.TxnResponse]]
+type Send = Callable[[Sequence[m.RequestOp]], Awaitable[m.TxnResponse]]
 """Sends the transaction that removes the item, with further writes. Both of its branches read the item first."""
 
 

@@ -4,8 +4,6 @@ The removal is a task of the client, because dropping its response would lose th
 key, so it keeps its place, and the client's other consumers wait for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -18,7 +16,7 @@ from trioetcd.client.log import LOGGER
 from trioetcd.client.transport.channel import ClientClosed
 from trioetcd.client.transport.failures import Meaning, meaning_of
 
-Write = Callable[[bytes, bytes], Awaitable[object]]
+type Write = Callable[[bytes, bytes], Awaitable[object]]
 
 
 class Returns:

@@ -1,7 +1,5 @@
 """The `timeout` of locks and queues. It limits the wait for other clients, and an outage raises a different error."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ connection that has gone quiet should be left, and `watch_checks.py` notices wat
 This module defines the interface and the errors that both protocols share.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol
 

@@ -1,7 +1,5 @@
 """Chooses among the addresses of a host name, which may belong to different members."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import trio

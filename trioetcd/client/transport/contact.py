@@ -1,7 +1,5 @@
 """Tracks whether an endpoint is serving the client, and logs each change."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -10,8 +10,6 @@ connection to the proxy is plaintext, and its default port is 443. Loopback is n
     HOST:PORT                   only that port
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A response stream of either transport."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import trio

@@ -1,7 +1,5 @@
 """A client's endpoints and its preferred one. Both can change while calls are in progress."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

@@ -6,8 +6,6 @@ left its endpoint, the next caller therefore starts another one at the next endp
 of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

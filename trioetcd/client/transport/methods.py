@@ -1,7 +1,5 @@
 """The table of RPCs, keyed by request class."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Some servers just close the connection in that case, which looks like a server t
 the other scheme gets a response, the client reports the correct scheme instead of retrying.
 """
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from typing import Final

@@ -5,8 +5,6 @@ calls fail as if their connections had broken. A stream is pending from a read u
 is cancelled, so that short deadlines do not hide a frozen server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -7,8 +7,6 @@ Successful renewals drive the upkeep, so a lock that is released before its firs
 on the spare until `Link` needs a connection. Its failures therefore affect no call, and are only logged for debugging.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A dial takes many iterations of the event loop. If each of them waits for the GI
 although the server responds immediately, and so does every later dial.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """The client's TLS options."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from os import PathLike

@@ -6,8 +6,6 @@ describes the RPC and its outcome. It contains no key, value, user name or error
 
 # ruff: noqa: PLC0415 # see above
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -13,8 +13,6 @@ Stalled watches on a connection that calls have left are created again too, beca
 A needless move is not harmless: it reloads a mirror, and a quiet watch's revision may have been compacted.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

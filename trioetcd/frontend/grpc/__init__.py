@@ -5,8 +5,6 @@ and passes the call to `unary.py` or `streaming.py`. Responses leave through `ou
 iteration. `backpressure.py` bounds the memory that a client can hold by not reading, or by not finishing its requests.
 """
 
-from __future__ import annotations
-
 from trioetcd.frontend.grpc.keepalive import Keepalive
 from trioetcd.frontend.grpc.methods import build_methods
 from trioetcd.frontend.grpc.server import GrpcServer

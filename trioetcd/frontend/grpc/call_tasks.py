@@ -1,7 +1,5 @@
 """The calls of a gRPC connection that need a task."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 Message boundaries are independent of HTTP/2 frame boundaries.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The `grpc.health.v1.Health` service, used by load balancers and probes."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

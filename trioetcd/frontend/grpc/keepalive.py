@@ -1,7 +1,5 @@
 """Limits the rate of client pings and pings idle clients (gRPC proposal A8)."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 _BURST: Final = 4

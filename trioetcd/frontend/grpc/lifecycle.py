@@ -1,7 +1,5 @@
 """The states of a gRPC connection, from its first request to its close."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Receives the request of methods that take a single message."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import Final
 

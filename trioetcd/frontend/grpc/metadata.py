@@ -1,7 +1,5 @@
 """Extracts gRPC call metadata from request headers."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

@@ -1,7 +1,5 @@
 """The gRPC routing table. Errors for unknown methods match grpc-go's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
 from typing import Final

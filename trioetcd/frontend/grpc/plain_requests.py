@@ -4,8 +4,6 @@ Each request is passed through an in-process pipe to an HTTP/1.1 session, so bot
 and checks. WebSockets over HTTP/2 (RFC 8441) are not advertised, so clients open an HTTP/1.1 connection for them.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from http import HTTPStatus

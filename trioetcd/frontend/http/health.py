@@ -1,7 +1,5 @@
 """The `/health`, `/livez` and `/readyz` endpoints. The checks, their order and their messages match etcd's."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ flag limits all gateway calls combined, and it does the same here. Other endpoin
 exempt.
 """
 
-from __future__ import annotations
-
 from trioetcd.frontend.http.handlers import Handler
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext

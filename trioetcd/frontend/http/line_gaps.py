@@ -5,8 +5,6 @@ chunks that they read together. A gap makes that unlikely, but costs a timer and
 fan-outs get none. Merging the responses instead would break the guarantee of one response per revision.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The version, health, metrics and debug endpoints."""
 
-from __future__ import annotations
-
 import json
 import re
 import zlib

@@ -1,7 +1,5 @@
 """Decodes, normalizes and redirects paths as Go's ServeMux does."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import string

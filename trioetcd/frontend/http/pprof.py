@@ -3,8 +3,6 @@
 The format is pprof's gzipped profile.proto. Samples refer to strings, functions and locations by table index.
 """
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Pre-encoded response headers, including the CORS headers that etcd adds to every response."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """JSON pages that only root may read once authentication is on, such as the table of a member's clients."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from trioetcd.api.errors import ApiError

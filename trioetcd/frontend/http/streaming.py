@@ -8,8 +8,6 @@ Gateway clients renew a lease with a stream that contains a single request. That
 runs like a unary call, usually inline, and only the response is formatted as a stream.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache

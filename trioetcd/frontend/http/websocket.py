@@ -9,8 +9,6 @@ matches grpc-websocket-proxy, which etcd uses:
 - For an unknown path, the error is sent in a frame.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import chain
 from typing import Final
@@ -120,7 +118,7 @@ def _text_frame_head(size: int) -> bytes:
     return b"\x81\x7e" + size.to_bytes(2) if size < 1 << 16 else b"\x81\x7f" + size.to_bytes(8)
 
 
-Serve = Callable[[WebSocketLines, CallContext], Awaitable[object]]
+type Serve = Callable[[WebSocketLines, CallContext], Awaitable[object]]
 
 
 class WebSocketHandler:

@@ -1,7 +1,5 @@
 """Serves the dashboard's static files and the cluster overview."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
@@ -35,7 +33,7 @@ _SECURITY_HEADERS: Final[HeaderList] = (
     (b"Cache-Control", b"no-cache"),
 )
 
-GetOverview = Callable[[CallContext], Awaitable[Mapping[str, Any]]]
+type GetOverview = Callable[[CallContext], Awaitable[Mapping[str, Any]]]
 
 
 class _File(NamedTuple):

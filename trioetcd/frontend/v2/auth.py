@@ -1,7 +1,5 @@
 """The `/v2/auth` endpoints, which manage users and roles and enable authentication."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 
@@ -18,7 +16,7 @@ from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 
 PREFIX: Final = "/v2/auth"
 
-Reply = tuple[int, str]
+type Reply = tuple[int, str]
 """An HTTP status and body. A newline is appended to non-empty bodies."""
 
 

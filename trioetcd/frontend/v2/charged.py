@@ -1,7 +1,5 @@
 """Charges each v2 request to its client, which is a v2 user or else an address."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from http import HTTPStatus

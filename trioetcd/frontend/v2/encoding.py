@@ -1,7 +1,5 @@
 """Encodes v2 key responses as JSON identical to etcd's. Large directories are encoded incrementally."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta

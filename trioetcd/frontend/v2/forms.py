@@ -1,7 +1,5 @@
 """Parses v2 request parameters. As in Go, form values take precedence over the query string."""
 
-from __future__ import annotations
-
 import re
 from binascii import a2b_qp
 from typing import Final

@@ -1,7 +1,5 @@
 """The `/v2/keys` endpoint."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The `/v2/members` and `/v2/machines` endpoints."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Helpers for sending v2 API responses and errors."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The routing table of the v2 API, and audit logging for its write requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from http import HTTPStatus
 

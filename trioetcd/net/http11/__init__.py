@@ -6,8 +6,6 @@ timeouts. The server is fastest on a `LeanSocketStream` with an `EpollReader`.
 As in h11, the *head* of a message is its request line or status line plus its headers.
 """
 
-from __future__ import annotations
-
 from trioetcd.net.http11.client import ClientConnection, ClientExchange
 from trioetcd.net.http11.header_cache import HeaderCache
 from trioetcd.net.http11.messages import (

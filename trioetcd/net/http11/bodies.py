@@ -3,8 +3,6 @@
 Error messages match Go's net/http.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, Protocol
 

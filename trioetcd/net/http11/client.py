@@ -1,7 +1,5 @@
 """An HTTP/1.1 client connection built on h11, with support for bidirectional streaming."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

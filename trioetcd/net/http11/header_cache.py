@@ -5,8 +5,6 @@ repeatedly, except for the value of Content-Length, so the raw bytes around that
 keep-alive requests with a known body length are cached.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 
@@ -18,7 +16,7 @@ HEAD_END: Final = b"\r\n\r\n"
 
 _LENGTH: Final = re.compile(rb"\r\n[Cc]ontent-[Ll]ength: ([0-9]{1,15})(?=\r\n|\Z)")
 
-_Key = bytes | tuple[bytes, bytes]
+type _Key = bytes | tuple[bytes, bytes]
 
 
 class HeaderCache:

@@ -1,7 +1,5 @@
 """The receiving half of a server connection, which reads requests and detects disconnects."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final
 

@@ -1,15 +1,13 @@
 """HTTP/1.1 request and response types, limits and errors."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from http import HTTPStatus
 from typing import Final, NamedTuple, Protocol
 
 from trioetcd.util.buffer_memory import BufferMemory
 
-HeaderList = Sequence[tuple[bytes, bytes]]
-Headers = dict[bytes, bytes]
+type HeaderList = Sequence[tuple[bytes, bytes]]
+type Headers = dict[bytes, bytes]
 """Headers by lowercase name. Repeated headers are joined with `, ` (RFC 9110 section 5.3)."""
 
 RECEIVE_BYTES: Final = 65_536

@@ -1,7 +1,5 @@
 """The sending half of a server connection."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Serializes responses, encoding their constant parts only once."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -10,8 +10,6 @@ Simple requests are served inline, without waking the connection's task: they ar
 `states.py` has the table of states.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
@@ -53,7 +51,7 @@ class PendingResponse(Protocol):
         ...
 
 
-Begin = Callable[[Request, bytes], PendingResponse | None]
+type Begin = Callable[[Request, bytes], PendingResponse | None]
 """Starts a request inline, or returns None to leave it to the connection's task. It may respond before returning.
 
 The request object is cached and shared, so the body is passed separately. A member uses `Http1Session._begin`.

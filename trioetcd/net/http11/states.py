@@ -4,13 +4,11 @@ States and events are strings, because a request makes several transitions and e
 Whether the connection closes after its current request is independent of these states.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, Literal
 
-State = Literal["ready", "handling", "skipping", "starting", "pending", "returned", "detached", "done"]
-Event = Literal["take", "offer", "decline", "wait", "return", "respond", "respond early", "skip", "detach", "stop"]
+type State = Literal["ready", "handling", "skipping", "starting", "pending", "returned", "detached", "done"]
+type Event = Literal["take", "offer", "decline", "wait", "return", "respond", "respond early", "skip", "detach", "stop"]
 
 TRANSITIONS: Final[dict[State, dict[Event, State]]] = {
     # There is no current request. The next one is taken by the connection's task, or offered to `begin`.

@@ -8,8 +8,6 @@ its own threads and cannot share a port with HTTP/1.1. The tests use both as ind
 Read `frames.py` first, and then `connection.py` for the server's side of a connection, or `client.py` for the client's.
 """
 
-from __future__ import annotations
-
 from trioetcd.net.http2.blocks import NO_TRAILERS, Block, encode_block
 from trioetcd.net.http2.client import ClientConnection, ClientStream, Fields
 from trioetcd.net.http2.connection import ServerConnection

@@ -6,8 +6,6 @@ uses take one or two bytes. No other fields are added, so a client's table has o
 represented by a shared `Table`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -10,8 +10,6 @@ hpack provides only the static table and the Huffman codec.
     000?xxxx   like 01, but the table does not change
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 
@@ -23,7 +21,7 @@ from trioetcd.net.http2.blocks import TABLE_BYTES
 from trioetcd.net.http2.frames import ConnectionFault, ErrorCode
 from trioetcd.net.http2.integers import read_integer
 
-Field = tuple[bytes, bytes]
+type Field = tuple[bytes, bytes]
 
 _STATIC_TABLE: Final = HeaderTable.STATIC_TABLE
 _FIELD_OVERHEAD_BYTES: Final = 32

@@ -5,8 +5,6 @@ data they receive, a priority for every request. Every frame of headers or data 
 and only frames beyond the allowance are rate-limited. A client cannot reach the limit just by being fast.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

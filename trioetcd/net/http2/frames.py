@@ -3,8 +3,6 @@
 Frame layout: length (3 bytes), type (1), flags (1), stream ID (4, highest bit reserved), payload.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from struct import Struct
 from typing import Final

@@ -1,7 +1,5 @@
 """Assembles and decodes the request header blocks of one connection."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from trioetcd.net.http2 import frames as f

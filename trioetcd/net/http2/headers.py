@@ -9,8 +9,6 @@ could also occur inside another field's value, so the field boundary is verified
 entry.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from hpack import HPACKError

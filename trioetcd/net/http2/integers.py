@@ -3,8 +3,6 @@
 hpack's codec logs every integer, so it would wait for the locks of `logging`, which the client's caller may hold.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _BYTES_MAX: Final = 6  # enough for 32 bits

@@ -1,7 +1,5 @@
 """Response data that is copied only as flow control lets it pass."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from itertools import accumulate

@@ -12,8 +12,6 @@ grpc-go measures its link with PINGs. We time the exchange of SETTINGS instead, 
 pings too often, and because a later measurement would include the queue that the window itself has caused.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -22,8 +22,6 @@ Each connection has one task, which is usually asleep. The reader serves most re
 Read `inline.py` first, and then `epoll_reader.py`.
 """
 
-from __future__ import annotations
-
 from trioetcd.net.sockets.accepting import BurstListener, accept
 from trioetcd.net.sockets.busy_poll import BusyPoll
 from trioetcd.net.sockets.dialing import connect

@@ -1,7 +1,5 @@
 """Accepts connections and recovers from transient errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -11,8 +11,6 @@ at a time. Polling is therefore disabled:
   after a second without contention. Occasional slow yields happen on every machine and are ignored.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from typing import Final

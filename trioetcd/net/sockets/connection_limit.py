@@ -5,8 +5,6 @@ request would slow all of them down, so idleness is detected only at the limit, 
 connection is closed if its request count has not changed since the last check, and moves to the back otherwise.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final

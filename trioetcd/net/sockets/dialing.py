@@ -1,7 +1,5 @@
 """Opens TCP connections to host names. `trio.open_tcp_stream` alone would bypass `resolver` and `steps`."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Sequence
 from typing import Final

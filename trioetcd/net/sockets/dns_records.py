@@ -10,8 +10,6 @@ first failure, never repeats a query after SERVFAIL, and waits out the timeout a
 A failed lookup raises `socket.gaierror`, with EAI_AGAIN if no server gave a definite response.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import Final, cast

@@ -20,8 +20,6 @@ Edge-triggered epoll reports each change only once, so the reader records for ea
 - EOF or an error, after which the socket is always ready.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The interfaces between a connection that is served inline and its stream."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import Protocol
 

@@ -11,8 +11,6 @@ When a socket's buffer is full, a separate task sends the remainder. Send errors
 read on the connection detects them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Final, Protocol
 

@@ -4,8 +4,6 @@ If thousands of connections closed in one iteration, their cleanup would delay e
 cancels many tasks therefore uses `pace`, which runs a few callbacks per iteration in FIFO order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ Many connections may be sending the same large value. If each built its own mess
 as long as its client took to read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -14,7 +12,7 @@ import trio
 PIECE_BYTES: Final = 64 << 10
 _PIECES_PER_ITERATION: Final = 16
 
-Piece = bytes | memoryview
+type Piece = bytes | memoryview
 
 
 class Parts(NamedTuple):

@@ -1,7 +1,5 @@
 """An in-process connection that uses no file descriptors."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

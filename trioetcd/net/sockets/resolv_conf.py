@@ -5,8 +5,6 @@ for one bad line or for the lack of a server. Unlike Go, this uses more than thr
 because our few queries need no balancing.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

@@ -9,8 +9,6 @@ Each step gets the full timeout, and the error names the step that stalled. The 
 caller, behind interfaces that users can implement, so the timeout is found through a context variable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """A socket stream with less overhead than `trio.SocketStream`."""
 
-from __future__ import annotations
-
 import operator
 import os
 import socket

@@ -5,15 +5,13 @@ Go and OpenSSL accept, such as an explicit `CA:FALSE`. This module only locates 
 already parsed. It makes no trust decision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final, NamedTuple
 
 from trioetcd.net.tls.reasons import TlsFailure
 
-IpAddress = IPv4Address | IPv6Address
+type IpAddress = IPv4Address | IPv6Address
 
 # Object identifiers, DER-encoded.
 _COMMON_NAME: Final = bytes.fromhex("550403")

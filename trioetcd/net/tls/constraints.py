@@ -5,8 +5,6 @@ only reject it. OpenSSL's own policy check is unusable here: pyOpenSSL cannot gi
 and without that set it also rejects paths that meet their requirement.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

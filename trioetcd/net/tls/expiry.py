@@ -1,7 +1,5 @@
 """The validity periods of the TLS files in use, and of the certificates that remote sides have presented."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections import OrderedDict
@@ -17,8 +15,8 @@ from trioetcd.net.tls.certificate import SUBJECT_ALT_NAME, Certificate, elements
 from trioetcd.net.tls.files import BadFile, Premature, ReadFile, read_certificates
 from trioetcd.net.tls.reasons import TlsFailure
 
-Endpoint = Literal["client", "peer", "upstream"]
-Kind = Literal["certificate", "ca", "crl", "presented"]
+type Endpoint = Literal["client", "peer", "upstream"]
+type Kind = Literal["certificate", "ca", "crl", "presented"]
 
 DAY_SECONDS: Final = 86_400
 WARNING_SECONDS_MAX: Final = 30 * DAY_SECONDS

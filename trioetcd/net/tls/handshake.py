@@ -1,7 +1,5 @@
 """The TLS handshake on a connected socket, and the resulting stream."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """TLS listeners, and the conversion of accepted connections into streams."""
 
-from __future__ import annotations
-
 import socket
 
 import trio

@@ -5,8 +5,6 @@ public methods double the CPU time per record: each one allocates a buffer and p
 only user of pyOpenSSL's private attributes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Checks that a peer connects from an address that its certificate covers, using etcd's rules."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

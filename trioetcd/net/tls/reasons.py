@@ -1,7 +1,5 @@
 """The exception for TLS failures, and explanations of OpenSSL's terse error reasons."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _NO_TLS: Final = "the remote side does not use TLS on this port: use http:// for it"

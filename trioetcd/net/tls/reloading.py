@@ -1,7 +1,5 @@
 """Values that are built from files and rebuilt when the files change."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Enforces a certificate revocation list (CRL), on new connections and on open ones."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from contextlib import suppress

@@ -8,8 +8,6 @@ An encrypted record must be sent in full. If the socket accepts only part of it,
 as unsent, so the caller retries as after any partial send. The retry flushes the record and skips that byte.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They provide encryption but no authentication."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The interface to the TLS state of one connection, and its implementation for a caller's `ssl.SSLContext`."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress

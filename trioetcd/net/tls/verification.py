@@ -17,8 +17,6 @@ validator, because it rejects certificates that etcd accepts, such as those of X
 Signatures, validity periods and constraints are always checked by one of the two libraries.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 import warnings

@@ -5,8 +5,6 @@ regardless of the token's header. Tokens are stateless and cannot be revoked, bu
 or roles have changed since the token's revision. Results are cached because verification costs as much as a request.
 """
 
-from __future__ import annotations
-
 import math
 from base64 import urlsafe_b64encode
 from collections.abc import Callable

@@ -4,8 +4,6 @@ These rules determine when a call is checked. The permissions required for keys,
 `storage.auth.access`, because apply also checks them.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

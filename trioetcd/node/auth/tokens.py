@@ -1,7 +1,5 @@
 """The token provider interface, and selection of a provider by `--auth-token`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path

@@ -3,8 +3,6 @@
 Established connections outlive their certificates, so an expired one would otherwise go unnoticed until a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ that sent `hasleader` receive "no leader" and can switch members (etcd's `monito
 server/etcdserver/api/v3rpc/interceptor.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final

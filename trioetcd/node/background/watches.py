@@ -1,7 +1,5 @@
 """Background tasks that catch up lagging watchers and send progress notifications."""
 
-from __future__ import annotations
-
 from random import Random
 
 import trio

@@ -1,7 +1,5 @@
 """Removes compacted history from the index in slices, without blocking requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -7,8 +7,6 @@ this member applied as they were written. Nothing depends on it but monitoring.
 The samples are stored like those of `revision_times.py`, which are separate because they decide what is discarded.
 """
 
-from __future__ import annotations
-
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Ages are measured on the monotonic clock. The wall clock only measures the time 
 so an error in it matters only if it changes during that time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final

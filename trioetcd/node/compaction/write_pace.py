@@ -5,14 +5,10 @@ visits the whole index about three times, and must finish before the index has g
 pays for about 30 visits, which also slows the writers down.
 """
 
-from __future__ import annotations
-
-from typing import Final, TypeVar
+from typing import Final
 
 from trioetcd.scheduling.slicing import Slices, Unfinished, first_slice
 from trioetcd.storage.mvcc.counts import OpCounts
-
-T = TypeVar("T")
 
 WRITES_PER_SLICE: Final = 16
 EXTRA_SLICES_MAX: Final = 15  # about 40 ms, which is less than a heartbeat interval
@@ -31,7 +27,7 @@ class WritePace:
         self._paid += extra * WRITES_PER_SLICE
         return 1 + extra
 
-    def merge(self, slices: Slices[T]) -> Slices[T]:
+    def merge[T](self, slices: Slices[T]) -> Slices[T]:
         while True:
             for _ in range(self.take_slices()):
                 if not isinstance(result := first_slice(slices), Unfinished):

@@ -5,8 +5,6 @@ cost is a few milliseconds of delay for watches and serializable reads on follow
 that forward proposals immediately, because their clients are waiting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

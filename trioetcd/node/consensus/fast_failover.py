@@ -10,8 +10,6 @@ restores this member as a follower. In that case the leader is only unreachable 
 for the rest of the term. It is also disabled without pre-vote, where a mistaken campaign would depose the leader.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from random import Random

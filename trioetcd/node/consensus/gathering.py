@@ -8,8 +8,6 @@ There is no delay when only a few requests are waiting. Each check yields twice,
 iterations after its bytes arrive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sized
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Transfers leadership away from a member that is stopping or whose disk has stalled."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

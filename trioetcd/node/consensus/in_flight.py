@@ -14,8 +14,6 @@ A snapshot replaces entries that this member never sees. A batch that was in fli
 so when either rule fires, its outcome is unknown and its writes must not be repeated.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator
 from itertools import takewhile

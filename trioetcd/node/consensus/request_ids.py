@@ -8,8 +8,6 @@ Unlike in etcd, the other 48 bits of the member ID are added to the timestamp an
 the same low 16 bits could use the same ID at the same time, and mistake the other's entry or ReadIndex for their own.
 """
 
-from __future__ import annotations
-
 _COUNTER_BITS = 8
 _SUFFIX_BITS = 48
 _SUFFIX_MASK = (1 << _SUFFIX_BITS) - 1

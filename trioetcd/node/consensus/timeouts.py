@@ -4,8 +4,6 @@ A request submitted shortly before an election was probably lost with the previo
 disconnected at any point, it was probably lost in transit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from trioetcd.api.errors import ApiError, ErrorKind

@@ -11,8 +11,6 @@ Pins end on ticks, because no further write may come. Safety never depends on on
 follower receives another snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

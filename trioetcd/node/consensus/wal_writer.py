@@ -7,8 +7,6 @@ A new commit index is not worth an fsync (it is volatile in figure 3.1 of the Ra
 entries. Configuration changes are the exception: see `wait_commit_durable`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Types for CPU profiling."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple
 
@@ -22,5 +20,5 @@ class ProfilerBusy(Exception):
     """Another profile is already being recorded."""
 
 
-SampleStacks = Callable[[float], Awaitable[Mapping[tuple[CodeLocation, ...], int]]]
+type SampleStacks = Callable[[float], Awaitable[Mapping[tuple[CodeLocation, ...], int]]]
 """Profiles for the given seconds and returns a count per stack (innermost frame first). May raise `ProfilerBusy`."""

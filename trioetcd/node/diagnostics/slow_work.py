@@ -3,8 +3,6 @@
 The history provides the latency breakdown of a slow request, so requests need no per-stage timers.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Describes requests for logs: keys and names, but never values or passwords."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Says who is at a peer URL: nobody, a member that never ran, or a member that has run."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from enum import Enum, auto
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The current conflicts between histories, for the log, `endpoint status` and the metrics."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

@@ -6,8 +6,6 @@
 Orchestrators replace a member whose status has an error, so a stale name or a rolling restore must not cause one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ A member may have lost its former data, or missed a force. Before it first serve
 of all members that respond. A member that starts later with a higher floor causes the skip then.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

@@ -1,7 +1,5 @@
 """Tells whether two members are on one side. A *side* is a set of members with one history."""
 
-from __future__ import annotations
-
 from trioetcd.node.identity.statement import Statement
 from trioetcd.storage.identity.claims import BLANK, contradiction, explain_seeds, seeds_differ
 

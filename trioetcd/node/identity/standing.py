@@ -14,8 +14,6 @@ and every few seconds afterward:
 Peers keep what they witnessed in memory, so a rollback goes unnoticed if all of them have restarted since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

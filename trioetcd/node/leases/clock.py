@@ -4,8 +4,6 @@ That happens when the database stalls the applier, for which keep-alives may hav
 run, as on a paused host. The clock is set to stop in advance, so it is right for whichever task runs first afterwards.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The interface through which front ends charge each call to its client, once and before any other check."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ Certificates are checked when a handshake needs them. Blocking must also end str
 polled. It is read through its path each time, which follows a Kubernetes ConfigMap's symbolic links.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Final

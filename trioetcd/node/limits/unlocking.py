@@ -5,8 +5,6 @@ its effect, since etcd's Go client unlocks with a `DeleteRange` and resigns with
 that did need a turn, so the exemption cannot fill the log.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence
 from typing import Final

@@ -14,8 +14,6 @@ A release that passed earlier writes would let them be applied after the lock th
 time runs out, it ends their wait too.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable

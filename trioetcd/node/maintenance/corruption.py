@@ -8,8 +8,6 @@ The majority must include most of the voters, because a learner is usually a rec
 Members that are down, far behind or compacted to a different revision cannot be compared, and are logged.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple

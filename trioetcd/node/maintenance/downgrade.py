@@ -4,8 +4,6 @@ Enabling a downgrade only records a replicated, persistent target version. The c
 (see `node/background/versions.py`), so members with a lower version still cannot join.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 
@@ -21,7 +19,7 @@ _NUMBER: Final = "([0-9]{1,100})"  # `int` refuses thousands of digits
 _VERSION: Final = re.compile(rf"{_NUMBER}\.{_NUMBER}\.{_NUMBER}(?:-[0-9A-Za-z.-]*)?(?:\+[0-9A-Za-z.-]*)?", re.ASCII)
 _NUMBER_MAX: Final = 2**63 - 1
 
-Minor = tuple[int, int]
+type Minor = tuple[int, int]
 
 
 class Downgrades:

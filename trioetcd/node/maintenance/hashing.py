@@ -1,7 +1,5 @@
 """Computes state hashes in slices, without blocking other requests."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -7,8 +7,6 @@ Values, passwords and read-only calls are not logged. A call that may have taken
 call is abbreviated, so that an anonymous client cannot write long lines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final

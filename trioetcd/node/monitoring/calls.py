@@ -4,8 +4,6 @@ Front ends report a call only if it is slow, or if an observer (`--metrics=exten
 its RPC.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ The member computes the rates, because only it can rank all of its clients, and 
 during a measurement share it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
@@ -19,7 +17,7 @@ SAMPLE_SECONDS: Final = 1.0
 ROWS_MAX: Final = 100
 _CLIENTS_PER_ITERATION: Final = 256
 
-Row = dict[str, Any]
+type Row = dict[str, Any]
 
 
 class _Counts(NamedTuple):

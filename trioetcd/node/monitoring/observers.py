@@ -1,7 +1,5 @@
 """Sets up the call observers that the configuration enables."""
 
-from __future__ import annotations
-
 from trioetcd.config import MemberConfig
 from trioetcd.metrics import Metrics
 from trioetcd.node.components import Components

@@ -4,8 +4,6 @@ A call with a `traceparent` header (W3C Trace Context) joins the client's trace 
 start a new trace at the configured sampling rate.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterable

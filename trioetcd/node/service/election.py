@@ -1,7 +1,5 @@
 """The Election service: candidates elect a leader, which proclaims a value that others can observe."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final

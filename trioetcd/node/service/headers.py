@@ -1,7 +1,5 @@
 """Builds response headers: cluster ID, member ID, revision and Raft term."""
 
-from __future__ import annotations
-
 from trioetcd.api import messages as m
 from trioetcd.node.leadership import Leadership
 from trioetcd.storage.machine import StateMachine

@@ -1,7 +1,5 @@
 """The Lock service: distributed mutexes backed by leases."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

@@ -4,8 +4,6 @@ When that key is deleted, the queue is read at the revision of the deletion and 
 short-lived leader is reported. If that history has been compacted, observation restarts from the current state.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import Final
 

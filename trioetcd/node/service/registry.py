@@ -1,7 +1,5 @@
 """Maps each RPC of the v3 API to its service method."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 

@@ -5,8 +5,6 @@ peer URL, and only while that member is down and the others have a quorum. It ca
 removal has named (`storage/vacancies.py`), as a learner with the former member's URLs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Runs the member's own defragmentation on the database of a stopped member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The applier waits meanwhile, so the votes (`storage/standby/votes.py`) are read 
 gets its final name only after the decision, because startup swaps in any complete engine that it finds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final

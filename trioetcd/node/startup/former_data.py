@@ -4,8 +4,6 @@ That data is often damaged, or too large for the member's memory. So this loads 
 Without the database, the WAL helps only if it begins with the cluster's first entry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final, NamedTuple
 

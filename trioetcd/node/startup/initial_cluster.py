@@ -3,8 +3,6 @@
 URLs that differ as text are compared again after resolving their host names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import trio
@@ -20,7 +18,7 @@ RESOLVE_SECONDS = 30.0
 
 RETRY_SECONDS = 1.0
 
-Resolve = Callable[[str], Awaitable[frozenset[str]]]
+type Resolve = Callable[[str], Awaitable[frozenset[str]]]
 """Resolves a host name to its addresses, or raises `OSError`."""
 
 

@@ -1,7 +1,5 @@
 """Read-only inspection of a stopped member's files."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -5,8 +5,6 @@ the same peer URLs as the cluster. It then adopts the assigned member and cluste
 learns the membership through replication.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType

@@ -4,8 +4,6 @@ member/id         the directory's random ID, as 16 hexadecimal digits; drawn ane
 member/stopped    why the directory may not serve again: the log's last index, a newline, and the reason
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

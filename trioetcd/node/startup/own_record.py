@@ -1,7 +1,5 @@
 """Compares the flags of a restarted member with the name and peer URLs that its cluster has registered."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Checks that a member can read its keys and open its listeners, before it creates any files."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -11,7 +9,7 @@ from trioetcd.config import MemberConfig, Url
 from trioetcd.node.auth.tokens import make_tokens
 from trioetcd.node.environment import Environment, Network
 
-Listeners = Sequence[trio.abc.Listener[trio.abc.Stream]]
+type Listeners = Sequence[trio.abc.Listener[trio.abc.Stream]]
 
 
 async def check_environment(config: MemberConfig, environment: Environment) -> None:

@@ -4,8 +4,6 @@ A restore writes the engine, which takes about half of the time. It then reads t
 to hash them. Counting those reads here keeps progress reports out of the state machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Self, cast
@@ -13,9 +11,9 @@ from typing import Any, Final, Self, cast
 from trioetcd.storage.engine import Engine
 from trioetcd.storage.engine.transfer import SLICE_BYTES, Chunk
 
-Report = Callable[[float], None]
+type Report = Callable[[float], None]
 """Receives the completed fraction. It never falls, and is 1 only when the restore has succeeded."""
-Progress = Callable[[], AbstractContextManager[Report]]
+type Progress = Callable[[], AbstractContextManager[Report]]
 """Shows progress during a block."""
 
 _WRITING_SHARE: Final = 0.5

@@ -13,8 +13,6 @@ of date after any change of the members, and a member that has joined may not ha
 Hosts that disagree nevertheless create different clusters, which the identity rules keep from serving side by side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Clears the lease checkpoints of a forced member, which may have missed the renewals that made them wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

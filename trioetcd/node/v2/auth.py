@@ -7,8 +7,6 @@
 Unlike etcd, updates use compare-and-swap so that concurrent changes are not lost.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """v2 user and role records in etcd's JSON format. A missing list is None and is encoded as `null`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

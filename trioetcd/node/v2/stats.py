@@ -1,7 +1,5 @@
 """The v2 API's self, leader and store statistics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from math import sqrt

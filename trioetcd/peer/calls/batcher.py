@@ -1,7 +1,5 @@
 """Lets the calls that a member forwards to the leader share HTTP requests."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Final, cast
 

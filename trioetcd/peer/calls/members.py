@@ -5,8 +5,6 @@
 Field names match etcd's. IDs are numbers, unlike in the client API, and `isLearner` is omitted when false.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from trioetcd.storage.members import Member

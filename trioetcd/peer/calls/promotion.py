@@ -9,8 +9,6 @@
 These responses match etcd's. Any other error is returned as 400, with its gRPC code in X-Error-Code.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Fetches the cluster's ID and members from other members, before this one has joined."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """HTTP requests to another member."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Collects the statements that a starting member needs, and passes them to `node/startup/decision.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ must stop. It finds that out by connecting to that URL itself. If its own name i
 member with the same ID instead, so it also compares their statements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The table of a server's clients."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from contextlib import AbstractContextManager
 from typing import Final

@@ -1,7 +1,5 @@
 """Clients, their connections, and the cost of their work."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Exactly one entry applies to a client: its user's, the narrowest range that cont
 Each client has its own allowance, also if it shares the entry with others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -15,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 LOCAL: Final = "local"
 """The address of all connections that have no IP address, such as those on a Unix socket."""
 
-Network = IPv4Network | IPv6Network
+type Network = IPv4Network | IPv6Network
 
 
 class Entry(NamedTuple):

@@ -1,7 +1,5 @@
 """A lock that clients get in turn. `trio.Lock` is fair to tasks, so a client's share would grow with its calls."""
 
-from __future__ import annotations
-
 import trio
 
 from trioetcd.scheduling.fairness.flows import current_flow

@@ -1,7 +1,5 @@
 """A queue in which clients take turns, and the flows of each client too."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterator, Mapping
 from typing import Final

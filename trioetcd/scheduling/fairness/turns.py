@@ -11,8 +11,6 @@ Short iterations mean small batches, which cost a flood a tenth of its rate. So 
 gets several budgets at a time. That lengthens only the first iteration that a newcomer waits for.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext

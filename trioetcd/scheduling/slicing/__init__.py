@@ -5,15 +5,11 @@ and the codecs can use it. `slicing/runner.py` runs such generators in a task, o
 Slices are measured in keys and bytes rather than time, so that simulations are repeatable.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
-T = TypeVar("T")
-
-Slices = Generator[None, None, T]
+type Slices[T] = Generator[None, None, T]
 """Work in slices. The generator's return value is the result."""
 
 

@@ -5,8 +5,6 @@ own work, such as installing a snapshot, has a second lock, so that its progress
 requests. An iteration therefore has at most two slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from typing import Any, Final

@@ -14,8 +14,6 @@ As in etcd, admin requests are not rejected for an old auth revision. etcd 3.5.1
 active. For those cases the rules follow later etcd releases, and alarms never bypass a check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -42,7 +40,7 @@ NOBODY: Final = AuthInfo("", 0)
 _POINT: Final = b""
 """The `range_end` that selects a single key."""
 
-_Side = Callable[[Permitted], KeyRanges]
+type _Side = Callable[[Permitted], KeyRanges]
 _readable: Final[_Side] = attrgetter("readable")
 _writable: Final[_Side] = attrgetter("writable")
 

@@ -5,8 +5,6 @@ range is permitted if the union of the grants covers it. As in etcd, a range tha
 its start key is permitted.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
@@ -19,7 +17,7 @@ from trioetcd.storage.mvcc.index import FROM_KEY
 READS: Final = frozenset((int(m.PermissionType.READ), int(m.PermissionType.READWRITE)))
 WRITES: Final = frozenset((int(m.PermissionType.WRITE), int(m.PermissionType.READWRITE)))
 
-_Interval = tuple[bytes, bytes | None]  # [start, end); an end of None is unbounded
+type _Interval = tuple[bytes, bytes | None]  # [start, end); an end of None is unbounded
 
 
 class KeyRanges:

@@ -1,7 +1,5 @@
 """User and role records, stored as msgpack arrays with fields in declaration order."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgpack

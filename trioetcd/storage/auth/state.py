@@ -1,7 +1,5 @@
 """Storage for users, roles, the enabled flag and the auth revision, mirrored in memory and in the engine."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgpack

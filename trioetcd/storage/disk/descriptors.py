@@ -4,8 +4,6 @@ An `flock` lasts until every copy of its descriptor is closed, and a start is re
 open. So a worker that an embedded member's host has forked would keep the member from starting again.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Syncs files by name, for callers that did not write them through a `File`."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

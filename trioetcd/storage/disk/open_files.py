@@ -1,7 +1,5 @@
 """Finds the process that writes to a file without holding a lock that this one could test."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection

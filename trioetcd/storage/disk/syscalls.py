@@ -3,8 +3,6 @@
 This module can be imported on Windows, where only in-memory members run.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -4,8 +4,6 @@ It can start writing dirty pages without waiting. `posix_fadvise` with DONTNEED 
 evict the pages, which can require waiting for every CPU.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -7,8 +7,6 @@ For a snapshot, `transfer.py` streams an engine between members, and `folder.py`
 The `leveldb_*` modules keep LevelDB from losing data silently after a crash or a disk error. You can skip them.
 """
 
-from __future__ import annotations
-
 from trioetcd.storage.engine.errors import EngineClosed, EngineDamage, EngineMissing, TidyingFailed
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.engine.memory import MemoryEngine

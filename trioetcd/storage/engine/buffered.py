@@ -7,8 +7,6 @@ Reads consult all three, newest first. A flush takes the whole active buffer, so
 of the accepted batches, and a crash loses only a suffix, which the write-ahead log replays.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -19,7 +17,7 @@ from typing import Final, Protocol, Self
 from trioetcd.scheduling.slicing import Slices
 from trioetcd.storage.engine.protocol import Batch, Engine, LargeBatch, Reader, Rewriting, TidySlices, View
 
-WriteSlices = Iterator[Callable[[], None] | None]
+type WriteSlices = Iterator[Callable[[], None] | None]
 """Work in slices. A slice that yields a function has blocking I/O to do: run it in a thread before the next slice."""
 
 _KEY_WEIGHT: Final = 512

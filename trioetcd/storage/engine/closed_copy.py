@@ -1,7 +1,5 @@
 """Reads a closed database through a temporary copy, because LevelDB writes to any database that it opens."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

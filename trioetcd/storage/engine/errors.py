@@ -1,7 +1,5 @@
 """The errors that an engine raises."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Builds one atomic LevelDB batch, in parts."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -13,8 +13,6 @@ database is rejected.
 The size check also prevents a SIGBUS from reading past the end of a truncated, memory-mapped table.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Mapping
 from pathlib import Path

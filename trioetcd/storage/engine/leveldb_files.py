@@ -1,7 +1,5 @@
 """Operations on the files of a LevelDB directory: measuring, copying, preparing and removing them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

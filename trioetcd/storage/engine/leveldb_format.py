@@ -15,8 +15,6 @@ The manifest uses the same framing, but each payload is an edit: a list of tagge
 in order gives the current set of tables and logs.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -16,8 +16,6 @@ corruption, and no file is modified.
     SYNCED: log file number (8 bytes), synced size (8), CRC-32C of both (4), little-endian
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

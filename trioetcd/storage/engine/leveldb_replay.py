@@ -7,8 +7,6 @@ The logs of such a database are therefore read beforehand. Replaying them create
 their batches are written into the new log, where the next attempt finds them.
 """
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -8,8 +8,6 @@ descends from above both tables, and any merge that drops it also takes the old 
 A key whose newest version is a value needs nothing: that value hides the older ones until a new deletion does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 from pathlib import Path

@@ -17,8 +17,6 @@ the file TALLIED names the last manifest under which the tally was maintained. I
 is rebuilt from the contents. A crash between LevelDB's opening and the update of TALLIED has the same effect.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from pathlib import Path

@@ -11,8 +11,6 @@ A large database has more tables than the process has descriptors to spare, so e
 mapping of one page. The `mmap` module cannot create it, because it keeps a descriptor for each mapping.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

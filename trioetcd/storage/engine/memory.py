@@ -1,7 +1,5 @@
 """The in-memory engine, used in tests and simulations and as the reference implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Self

@@ -1,21 +1,19 @@
 """The interface of an engine: an ordered map of bytes to bytes, with atomic batches and consistent views."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Protocol, Self, runtime_checkable
 
 from trioetcd.scheduling.slicing import Slices
 
-Batch = Collection[tuple[bytes, bytes | None]]
+type Batch = Collection[tuple[bytes, bytes | None]]
 """(key, value) pairs to write in order. A value of None deletes the key.
 
 An MVCC record may be deleted only if it is stored, or is newer than every record of an earlier batch. Otherwise the
 engine miscounts its records, and reports damage.
 """
 
-TidySlices = Iterator[Callable[[], None] | None]
+type TidySlices = Iterator[Callable[[], None] | None]
 """Run each function in a thread before the next slice. For None, let readers proceed for a few milliseconds."""
 
 

@@ -1,13 +1,11 @@
 """A read-only engine backed by a snapshot file, which may be larger than memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from trioetcd.storage.engine.memory import MemoryEngine, MemoryView
 from trioetcd.storage.schema import REVISION_PREFIX, prefix_end
 
-Pairs = Iterable[tuple[bytes, bytes]]
+type Pairs = Iterable[tuple[bytes, bytes]]
 
 _AFTER_RECORDS = prefix_end(REVISION_PREFIX)
 

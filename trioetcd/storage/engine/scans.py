@@ -4,12 +4,10 @@ A LevelDB iterator keeps every table that is replaced while it is open. If space
 holds the data twice, and reads stall when the scan ends and hundreds of tables are deleted at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-Pairs = Iterator[tuple[bytes, bytes]]
+type Pairs = Iterator[tuple[bytes, bytes]]
 
 
 def rescan_in_slices(scan_from: Callable[[bytes], Pairs], start: bytes, pairs_max: int) -> Pairs:

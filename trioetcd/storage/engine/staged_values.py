@@ -16,8 +16,6 @@ A value is synced before its reference is written, and a file is removed after t
 synced. Readers never see a reference. Earlier releases stored these values in LevelDB, and those are read as they are.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterator, Mapping
 from itertools import count, repeat

@@ -5,8 +5,6 @@ trioetcd's, and some changed in patch releases, while its files record only the 
 drop an acknowledged write or apply a rejected one, so a request on which the releases disagree raises `UnknownOutcome`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from trioetcd.api import messages as m

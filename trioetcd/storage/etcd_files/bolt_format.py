@@ -12,8 +12,6 @@ bucket    root page 8 | sequence 8
           The value of a leaf element with flag 1. If the root is 0, the bucket's page follows inline.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from struct import Struct
 from typing import Final

@@ -3,8 +3,6 @@
 Data pages have no checksums, but a snapshot has a checksum of the entire file (see `source.py`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

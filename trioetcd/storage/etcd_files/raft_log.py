@@ -8,8 +8,6 @@ A length of 0 marks unwritten space. As in etcd, an invalid record in the last f
 or one of its sectors is all zeros. Any other invalid record is corruption.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Internal protobuf messages in etcd's WAL and database. Only the fields used here are declared."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from trioetcd.api import messages as m

@@ -1,7 +1,5 @@
 """Replays etcd's WAL on top of the state imported from its database."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Sequence
 from typing import Final

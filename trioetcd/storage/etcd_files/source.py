@@ -1,7 +1,5 @@
 """Data from etcd: a snapshot, a copy of the database, or the data directory of a stopped member."""
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import Container, Iterator

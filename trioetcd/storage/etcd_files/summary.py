@@ -1,7 +1,5 @@
 """Computes the statistics that `etcdutl snapshot status` reports for an etcd database."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final, NamedTuple
 

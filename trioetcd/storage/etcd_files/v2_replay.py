@@ -8,8 +8,6 @@ members in that store, so each membership change that it accepted must be repeat
     /0/removed_members/ID           empty
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

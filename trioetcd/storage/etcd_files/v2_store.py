@@ -4,8 +4,6 @@ etcd keeps the v2 store in `.snap` files rather than in its database. The WAL mu
 `.snap` file, which is usually older than the database.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -26,8 +26,6 @@ Limit: a virtual machine that resumes with its memory continues its term. If it 
 with it, the rollback is visible only until the revision has caught up. `lineage.py` maintains these values.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Store operation counters for metrics, counted the same way as in etcd."""
 
-from __future__ import annotations
-
 
 class OpCounts:
     """Operation counts since process start. They are not replicated and survive snapshot installation.

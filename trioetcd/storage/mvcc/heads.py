@@ -4,8 +4,6 @@ A head is a record without its value, which is itself a valid record. Keys-only 
 comparisons, and puts need only heads. Smaller records are cheap enough to read whole.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from trioetcd.storage.mvcc.records import HEAD_BYTES, without_value

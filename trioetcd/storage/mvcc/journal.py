@@ -6,8 +6,6 @@ current count, and the journal has the change since then. Updates do not change 
 The journal is bounded, and starts empty after a restart or a large deletion. Older revisions use `range_counts.py`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final
 

@@ -6,8 +6,6 @@ page's range differs in only one bound, and it is enough to scan that difference
 The keys at a position never change, so a count needs no invalidation.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 

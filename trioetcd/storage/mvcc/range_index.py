@@ -7,8 +7,6 @@ rebuilds the tree. Unbounded ranges are sorted by start.
 Identical ranges share one entry, however many watchers they have.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 
 

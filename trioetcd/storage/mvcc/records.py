@@ -6,8 +6,6 @@ Integers are big-endian, and all except the key length are signed. A tombstone h
 version and lease are zero.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from struct import Struct

@@ -11,8 +11,6 @@ A *position* is a point between two changes, given as the packed revision of the
 exactly the revisions below it. Unlike a main revision, it can identify the state in the middle of a transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import repeat
 from typing import Final

@@ -1,7 +1,5 @@
 """The size of each value's record, so that compaction can account for a record without reading it from the disk."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from typing import Final

@@ -1,7 +1,5 @@
 """The MVCC store interface used by the services."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from trioetcd.api import messages as m

@@ -1,7 +1,5 @@
 """The number of tombstones in each revision. With `sizes.py`, it tells how many records a scan must find."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 

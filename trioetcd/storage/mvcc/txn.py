@@ -12,8 +12,6 @@ The size of a response therefore costs nothing on other members or during log re
 third phase and return None when their `budget` is None.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise, repeat

@@ -6,8 +6,6 @@ slices alternate, so a client with few watchers never waits for one with many. A
 but thousands of clients that resume together would then each read the history.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Hashable
 from itertools import chain, count

@@ -6,8 +6,6 @@ thousand streams, which is too many to queue and send individually. They stay to
 streams with equal bursts share that work.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate, groupby
@@ -20,7 +18,7 @@ _REVISION: Final[Callable[[SharedEvent], int]] = attrgetter("kv.mod_revision")
 _RESPONSE: Final = itemgetter(0, 1)
 _EVENT: Final = itemgetter(2)
 
-Recipient = tuple[int, bool, bool]
+type Recipient = tuple[int, bool, bool]
 """The `watch_id`, `prev_kv` and `may_split` of a `WatchDelivery`."""
 
 

@@ -4,8 +4,6 @@ The snapshot is an engine stream (`engine/transfer.py`), cut into chunks. It rep
 The members, alarms, v2 keys and applied position stay.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -45,7 +43,7 @@ _DECODERS: Final[dict[bytes, Callable[[bytes], object]]] = {
     AUTH_ROLE_PREFIX: msgspec.msgpack.Decoder(Role).decode,
 }
 
-Pairs = Iterator[tuple[bytes, bytes]]
+type Pairs = Iterator[tuple[bytes, bytes]]
 
 
 def resynced_pairs(engine: Reader, *, chunk_count: int, own: dict[bytes, bytes]) -> Pairs:

@@ -1,7 +1,5 @@
 """v2 API errors, with etcd's codes and messages."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

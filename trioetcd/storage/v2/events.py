@@ -1,7 +1,5 @@
 """v2 store events, used in responses and watch notifications, and the history of recent events."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import Any, Final, NamedTuple

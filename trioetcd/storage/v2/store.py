@@ -4,8 +4,6 @@ Each change increments the store index and produces one event. etcd uses the fir
 first member, so the first client change has index 4 here too.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple

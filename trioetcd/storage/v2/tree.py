@@ -9,8 +9,6 @@ A `TreeView` is a point-in-time view of the tree. Files are immutable, so a view
 that were replaced after it was created, and the expiry times of the directories that were updated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -41,7 +39,7 @@ class File(NamedTuple):
     value: bytes
 
 
-Stored = tuple[int, int, int, int, bytes]
+type Stored = tuple[int, int, int, int, bytes]
 """A `File` as a plain tuple, which the garbage collector can untrack, unlike a class instance."""
 
 
@@ -69,7 +67,7 @@ class Directory:
         return b"/".join(reversed(names))
 
 
-Node = Directory | File
+type Node = Directory | File
 
 
 def as_node(child: Directory | Stored) -> Node:

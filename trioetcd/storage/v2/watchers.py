@@ -4,8 +4,6 @@ An event is delivered to watchers of its path and to recursive watchers of its a
 notifies the watchers of its descendants.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final

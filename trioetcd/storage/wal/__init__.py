@@ -8,8 +8,6 @@ corrupted it.
 Read `record.py` for the format, and then `log.py`.
 """
 
-from __future__ import annotations
-
 from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.wal.index import WalIndex
 from trioetcd.storage.wal.log import WalStatus, WriteAheadLog

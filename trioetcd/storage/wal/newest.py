@@ -9,8 +9,6 @@ Segments newer than the recorded number are valid: the member may have crashed b
 that does not write this file may have extended the WAL.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from typing import Final

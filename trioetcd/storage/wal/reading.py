@@ -1,7 +1,5 @@
 """WAL replay: reading snapshot markers and the entries that follow a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path

@@ -32,8 +32,6 @@ The seed is the `crc` of the segment's first record, so records from another seg
 checked against the remaining file size before the body is read.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from enum import IntEnum

@@ -8,8 +8,6 @@ Records are chained by their checksums, so the rest of a segment is unreadable a
 segment starts a new chain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,12 +1,10 @@
 """Naming, listing and reading WAL segment files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from trioetcd.storage.disk.filesystem import FileSystem
 from trioetcd.storage.wal.newest import read_newest
@@ -24,7 +22,6 @@ from trioetcd.storage.wal.tail import describe_damage, written_end
 SEGMENT_BYTES: Final = 64_000_000
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _NOTHING: Final = bytes(4)
-T = TypeVar("T")
 
 
 class SegmentName(NamedTuple):
@@ -135,7 +132,7 @@ class SegmentReader:
         if written_end(self.data) > self.end:
             self._end_at(RecordInvalid("unexpected data after the end of the log"))
 
-    def decode(self, record: Record, decoder: Callable[[bytes], T]) -> T:
+    def decode[T](self, record: Record, decoder: Callable[[bytes], T]) -> T:
         """Decode a record's body. The checksum has matched, so a failure means that another program wrote it."""
         try:
             return decoder(record.body)

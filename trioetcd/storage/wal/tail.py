@@ -14,8 +14,6 @@ One case is ambiguous: corruption in the last synced record is treated as a torn
 contains a full sector of zeros.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from trioetcd.storage.wal.record import HEADER_BYTES, RecordInvalid, decode_record

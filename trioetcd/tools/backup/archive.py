@@ -30,8 +30,6 @@ Release 0.4.0 wrote no summaries, and a crash can skip one. Such a segment is re
 Format 1 has no `end`, `sha256` or `expiring` files. Its manifest was rewritten with the sizes of the segments.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import re
@@ -125,7 +123,7 @@ class SourceHash(NamedTuple):
     hash: int
 
 
-Record = Changes | SourceHash
+type Record = Changes | SourceHash
 _decode_record: Final = msgspec.msgpack.Decoder(Record).decode
 
 

@@ -3,8 +3,6 @@
 A write that raises `OSError` may or may not have happened, and may be repeated.
 """
 
-from __future__ import annotations
-
 import os
 from io import BufferedIOBase, BytesIO
 from typing import Final, Self

@@ -6,8 +6,6 @@ archived or its KMS key was disabled, so each check also reads the first byte of
 `backup verify`, because comparing them would download the whole generation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

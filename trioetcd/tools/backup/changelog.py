@@ -1,7 +1,5 @@
 """Lists the changes in a continuous backup, so that an operator can find an accident. These functions block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from math import inf
 from typing import Literal, NamedTuple

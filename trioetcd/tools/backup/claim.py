@@ -13,8 +13,6 @@ suffix of a temporary file, so that readers ignore a last folder that has nothin
 with its generation: a rival may not have reached step 3 yet.
 """
 
-from __future__ import annotations
-
 import errno
 
 import msgspec

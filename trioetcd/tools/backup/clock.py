@@ -1,7 +1,5 @@
 """A wall clock that detects steps, so that a briefly wrong host clock does not mislabel a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -16,8 +16,6 @@ Damage can remove the evidence, or a generation that held another source's data.
 that nothing was lost across such a break, the operator must choose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from enum import Enum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the generations of a continuous backup, whose format `archive.py` defines. These functions block."""
 
-from __future__ import annotations
-
 import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator

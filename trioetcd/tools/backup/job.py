@@ -9,15 +9,13 @@ and the next one could not catch up afterwards if the source compacted in the me
 when its successor has caught up with it. A generation whose files are lost gets a successor in the same way, but early.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager
 from functools import partial
 from io import BufferedIOBase
 from math import inf
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 import trio
@@ -56,8 +54,6 @@ from trioetcd.tools.standby.replicator import FellBehind
 from trioetcd.tools.standby.snapshots import Position, path_of, read_position
 from trioetcd.tools.standby.source import Runtime, Source, WrongCluster, is_permanent
 from trioetcd.util.delays import DoublingDelay
-
-T = TypeVar("T")
 
 _RESTART_SECONDS: Final = 60.0
 """The minimum time between unplanned snapshots, which limits disk use if the source keeps diverging."""
@@ -382,7 +378,7 @@ class Backup:
         if relation is Relation.DIVERGED or is_unrelated or not isinstance(gap, Unproven | None):
             self._gaps += 1
 
-    async def _persist(self, work: Callable[[], T]) -> T:
+    async def _persist[T](self, work: Callable[[], T]) -> T:
         result: T = await retry(partial(self._runtime.run_blocking, work), self._note_snapshot_error)
         return result
 

@@ -18,15 +18,13 @@ from contextlib import ExitStack
 from functools import partial
 from io import BufferedIOBase
 from itertools import islice
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import trio
 
 from trioetcd.tools.backup.stores import Outage, Piece, Store
 from trioetcd.tools.backup.stores.directory import Directory
 from trioetcd.util.delays import DoublingDelay
-
-T = TypeVar("T")
 
 REQUESTS_MAX: Final = 32
 RANGE_BYTES: Final = 2 << 20
@@ -95,7 +93,7 @@ class Reader:
     def _range(self, name: str, start: int, end: int) -> Piece:
         return next(self._ahead([partial(self._store.read, name, start, end)]))()
 
-    def _ahead(self, requests: Iterable[Callable[[], T]]) -> Iterator[Callable[[], T]]:
+    def _ahead[T](self, requests: Iterable[Callable[[], T]]) -> Iterator[Callable[[], T]]:
         """The number of requests in flight starts at one and grows, so a caller that stops early wastes few."""
         waiting, window = iter(requests), 1
         started: deque[Callable[[], T]] = deque()
@@ -108,7 +106,7 @@ class Reader:
             yield started.popleft()
             window = min(2 * window, REQUESTS_MAX)
 
-    def _start(self, request: Callable[[], T]) -> Callable[[], T]:
+    def _start[T](self, request: Callable[[], T]) -> Callable[[], T]:
         if isinstance(self._store, Directory):
             return request
         # Unlike those of an executor, Trio's threads do not delay the exit of the process.
@@ -116,7 +114,7 @@ class Reader:
         trio.lowlevel.start_thread_soon(request, lambda outcome: future.set_result(outcome.unwrap))
         return lambda: future.result()()  # noqa: PLW0108 # the caller decides when to wait
 
-    def _result(self, request: Callable[[], T], attempt: Callable[[], T]) -> T:
+    def _result[T](self, request: Callable[[], T], attempt: Callable[[], T]) -> T:
         if (patience := self._patience) is None:
             return attempt()
         deadline, delay = patience.clock() + patience.seconds, DoublingDelay(*_BACKOFF_SECONDS)

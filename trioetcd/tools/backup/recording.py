@@ -9,8 +9,6 @@ source, which proves that the next snapshot belongs to the same history. It also
 a file that is only unreadable may come back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf

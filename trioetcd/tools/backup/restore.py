@@ -1,7 +1,5 @@
 """Rebuilds the state at a restore point. These functions block."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final, NamedTuple
 

@@ -9,8 +9,6 @@ the source stays. Its mark hides it from restores that do not name it, which wou
 Until that generation is known and marked, the evidence of the replacement stays too.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 The summaries show which generation has the point, so few segments are read, and those are kept for the restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final, NamedTuple

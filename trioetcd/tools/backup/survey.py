@@ -1,7 +1,5 @@
 """Sorts the generations of a backup into the restorable and the damaged ones. These functions block."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

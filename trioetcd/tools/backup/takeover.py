@@ -10,8 +10,6 @@ waits for that one's snapshot, so a newer backup that fails to start stops nothi
 found at its own start, whose writers may be gone.
 """
 
-from __future__ import annotations
-
 import trio
 
 from trioetcd.tools.backup.archive import BackupError

@@ -1,7 +1,5 @@
 """Checks the files of a continuous backup. These functions block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass

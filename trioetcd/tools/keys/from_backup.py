@@ -4,8 +4,6 @@ The cluster keeps serving, so each key is written only if it is still as the pla
 An interrupted run can therefore be repeated, and its plan is the remainder.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing

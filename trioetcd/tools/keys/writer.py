@@ -1,7 +1,5 @@
 """Writes keys and leases in batches, and reports the outcome of every key."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ gRPC proxy does not. That proxy also ignores the watch ID in a request, whereas 
 sent one at a time, until a response has the ID that its request chose.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 

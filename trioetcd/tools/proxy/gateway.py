@@ -8,8 +8,6 @@ The kernel accepts connections even for a frozen process, so the gateway also ch
 connects and immediately sends EOF, after which a running server closes the connection. This needs no certificate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from random import Random
@@ -45,7 +43,7 @@ class Endpoint(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-Dial = Callable[[str, int], Awaitable[trio.abc.HalfCloseableStream]]
+type Dial = Callable[[str, int], Awaitable[trio.abc.HalfCloseableStream]]
 """Connects to host and port; raises `OSError`."""
 
 

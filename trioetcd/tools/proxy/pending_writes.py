@@ -1,7 +1,5 @@
 """Cancels forwarded writes whose clients have hung up, so that the member does not repeat them (`hangups.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -3,8 +3,6 @@
 An entry expires after one second, or as soon as a request through this proxy may have changed its keys or permissions.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ Without a prefix, only this proxy is listed. With one, each proxy maintains a le
     PREFIX/ADDRESS    {"Op": 0, "Addr": ADDRESS, "Metadata": "{\"name\": HOST}"}
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

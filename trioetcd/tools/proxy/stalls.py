@@ -5,8 +5,6 @@ started earlier or at about the same time. Later calls and repeated ones do not 
 another member.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

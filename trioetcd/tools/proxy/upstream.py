@@ -1,13 +1,11 @@
 """The cluster behind the proxy. Calls are forwarded with the client's own token and require-leader flag."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, aclosing
 from http import HTTPStatus
 from itertools import count
 from random import Random
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import trio
 
@@ -28,8 +26,6 @@ from trioetcd.client.transport.methods import METHODS
 from trioetcd.log import Logger
 from trioetcd.net.http11 import ClientConnection, HttpError
 from trioetcd.node.calls import CallContext
-
-T = TypeVar("T")
 
 RPC_BY_NAME: Final = {rpc.name: rpc for rpc in RPCS}
 STREAM_ERRORS: Final = (EtcdError, CannotConnect, Untouched, *BROKEN)
@@ -69,7 +65,7 @@ class Upstream:
         self.observe(response.header)
         return response
 
-    async def with_failover(self, send: Callable[[], Awaitable[T]], wait: LimitedWait, limit: trio.CancelScope) -> T:
+    async def with_failover[T](self, send: Callable[[], Awaitable[T]], wait: LimitedWait, limit: trio.CancelScope) -> T:
         """Run `send`, and repeat it at the next member when `wait` gives up. For calls that no client can cancel.
 
         Raises the `ApiError` of the first attempt, or that of a repeat if every other attempt would get it too. A

@@ -5,8 +5,6 @@ histories cannot be compared, as with etcd, the source has the same version of e
 operator's confirmation.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from trioetcd.api import messages as m

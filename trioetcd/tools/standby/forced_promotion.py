@@ -6,8 +6,6 @@ Members that refuse connections cannot list the others, so the standby's own rec
 A fence that another standby raised is the opposite: evidence that a writable cluster exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

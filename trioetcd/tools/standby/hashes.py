@@ -1,7 +1,5 @@
 """Compares a standby's data with its source's."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final

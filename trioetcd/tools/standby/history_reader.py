@@ -1,7 +1,5 @@
 """Fetches the identity of a cluster's history. `storage/identity/history.py` explains how to compare it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

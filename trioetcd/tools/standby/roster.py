@@ -4,8 +4,6 @@ A forced promotion needs it when no member is left to list the others. It also t
 a fence. The record starts with the members in the snapshot, and the replicator keeps it current.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Snapshot files as the starting point of a copy. These functions block, and raise the errors of `open_source`."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from io import BufferedIOBase
 from pathlib import Path

@@ -4,8 +4,6 @@ The first check happens after the replicator's watch has started. A watch does n
 come from the history that was checked. The checks are repeated to store the branches that the source opens meanwhile.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

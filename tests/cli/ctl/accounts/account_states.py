@@ -3,8 +3,6 @@
 Few names and overlapping ranges make roles and users swap, and permissions hide or duplicate each other.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from random import Random
 

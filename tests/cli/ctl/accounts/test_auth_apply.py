@@ -1,7 +1,5 @@
 """`auth apply` and `auth export`: their output, their refusals, and the order of their changes."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Takes random users and roles to random files, and checks everybody's access after every request."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from functools import cache

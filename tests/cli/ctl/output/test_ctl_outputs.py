@@ -1,7 +1,5 @@
 """Every command prints the same output as etcdctl. Each tool runs against its own fresh server."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

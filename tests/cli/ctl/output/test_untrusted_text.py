@@ -1,7 +1,5 @@
 """Keys, values and names from a cluster are never interpreted by the user's shell or terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

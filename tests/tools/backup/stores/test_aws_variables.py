@@ -1,7 +1,5 @@
 """`AWS_*` variables as Secrets and environment files deliver them. Every request goes to a stub on loopback."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """Backups in a real S3 server, through a relay that injects faults."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Backups that are encrypted with age."""
 
-from __future__ import annotations
-
 import errno
 import sys
 from io import BytesIO

@@ -1,7 +1,5 @@
 """`auth apply`: decides the wanted state, checks everything that can be checked, and then sends the changes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

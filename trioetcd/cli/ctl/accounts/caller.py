@@ -1,7 +1,5 @@
 """Finds the user as whom a command acts. No RPC returns that."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

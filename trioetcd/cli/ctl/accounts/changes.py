@@ -1,7 +1,5 @@
 """The changes that `auth apply` makes. Each is one request, and one line of its output."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ users:
   web: {roles: [app], password-file: web.secret}      or `password-env: NAME`, or `no-password: true`
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 from difflib import get_close_matches

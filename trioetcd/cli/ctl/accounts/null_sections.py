@@ -1,7 +1,5 @@
 """Keeps `--prune` from taking a section without a value, as from a template's empty loop, for an empty one."""
 
-from __future__ import annotations
-
 from trioetcd.cli.ctl.accounts.state import Accounts
 from trioetcd.cli.ctl.documents import Document, Value, quote
 

@@ -12,8 +12,6 @@ If steps wait for each other in a cycle, as when two users swap roles and the ro
 that cycle goes first. Rule 1 also holds across an interruption, because the next run starts from a state that obeys it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from functools import reduce
@@ -26,7 +24,7 @@ from trioetcd.cli.ctl.accounts.state import Access, Accounts, Grants, Keys
 from trioetcd.storage.auth.key_ranges import interval_of
 from trioetcd.storage.auth.records import ROOT_ROLE
 
-_Step = Permission | Membership | NewPassword
+type _Step = Permission | Membership | NewPassword
 _EVERYTHING: Final = -1
 """The root role's rights. They include bits that no permission has, which stand for administration."""
 

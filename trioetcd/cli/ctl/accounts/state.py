@@ -1,7 +1,5 @@
 """The users and roles of a cluster, as far as the API reveals them. It reveals nothing about passwords."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -39,7 +37,7 @@ class Keys(NamedTuple):
     range_end: bytes
 
 
-Grants = dict[Keys, Access]
+type Grants = dict[Keys, Access]
 
 
 @dataclass

@@ -1,7 +1,5 @@
 """The `fields` output format: one `"Name" : value` line per field."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

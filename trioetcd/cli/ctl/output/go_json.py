@@ -3,8 +3,6 @@
 Integers are unquoted, bytes are base64, and zero values are omitted. Lease responses inline the header's fields.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Formats tables and human-readable sizes."""
 
-from __future__ import annotations
-
 import math
 import unicodedata
 from collections.abc import Sequence

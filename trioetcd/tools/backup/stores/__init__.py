@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from io import BufferedIOBase
 from typing import NamedTuple, Protocol
 
-Cipher = Callable[[BufferedIOBase, BufferedIOBase], None]
+type Cipher = Callable[[BufferedIOBase, BufferedIOBase], None]
 """Encrypts or decrypts the rest of the first file into the second. Raises `OSError` or `DecryptionFailed`."""
 
 

@@ -1,7 +1,5 @@
 """Checks the `AWS_*` variables before obstore reads them. It panics on a value that it cannot put into a request."""
 
-from __future__ import annotations
-
 import re
 import string
 from collections.abc import MutableMapping
