@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from tests.node.space.real_disks import Lines
-from trioetcd.node.supervisor import Role, Supervisor
+from trioetcd.node.supervisor import Supervisor, TaskRole
 from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.engine import EngineClosed, EngineDamage
 from trioetcd.storage.unloaded import StoreUnloaded
@@ -40,9 +40,9 @@ async def supervise(role, error, *, contains_defects=True, is_started=True, byst
 
     try:
         async with supervisor.supervising(hand_over), trio.open_nursery() as nursery:
-            supervisor.start_soon(nursery, Role.RAFT, wait, "Raft")
-            supervisor.start_soon(nursery, Role.ESSENTIAL, wait, "clients")
-            supervisor.start_soon(nursery, Role.ESSENTIAL, bystander)
+            supervisor.start_soon(nursery, TaskRole.RAFT, wait, "Raft")
+            supervisor.start_soon(nursery, TaskRole.ESSENTIAL, wait, "clients")
+            supervisor.start_soon(nursery, TaskRole.ESSENTIAL, bystander)
             await supervisor.start(nursery, role, fail)
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
@@ -56,7 +56,7 @@ async def supervise(role, error, *, contains_defects=True, is_started=True, byst
 
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_started", [True, False])
-@pytest.mark.parametrize("role", Role)
+@pytest.mark.parametrize("role", TaskRole)
 async def test_damage_has_one_consequence_in_every_task(autojump_clock, role, is_started):
     events, _, failure = await supervise(role, ExceptionGroup("", [DAMAGE, DAMAGE]), is_started=is_started)
     assert events == ["run", "clients ended", "handed over", "Raft ended"]
@@ -66,7 +66,7 @@ async def test_damage_has_one_consequence_in_every_task(autojump_clock, role, is
 @pytest.mark.parametrize("is_started", [True, False])
 @pytest.mark.parametrize("error", [NO_DESCRIPTOR, EngineClosed(Path("db")), StoreUnloaded(), KeyError("a bug")])
 async def test_an_advisory_task_is_restarted_and_its_error_is_logged_once(autojump_clock, error, is_started):
-    events, log, failure = await supervise(Role.ADVISORY, error, is_started=is_started)
+    events, log, failure = await supervise(TaskRole.ADVISORY, error, is_started=is_started)
     assert failure is None
     assert events.count("run") >= 4
     (line,) = log.having("retrying")
@@ -74,12 +74,12 @@ async def test_an_advisory_task_is_restarted_and_its_error_is_logged_once(autoju
 
 
 async def test_a_file_error_in_an_essential_task_is_explained(autojump_clock):
-    _, _, failure = await supervise(Role.ESSENTIAL, NO_DESCRIPTOR)
+    _, _, failure = await supervise(TaskRole.ESSENTIAL, NO_DESCRIPTOR)
     assert isinstance(failure, DiskFailure)
     assert "raise the limit on open files" in str(failure)
 
 
-@pytest.mark.parametrize(("role", "contains_defects"), [(Role.ESSENTIAL, True), (Role.ADVISORY, False)])
+@pytest.mark.parametrize(("role", "contains_defects"), [(TaskRole.ESSENTIAL, True), (TaskRole.ADVISORY, False)])
 async def test_a_bug_propagates_unless_it_may_be_contained(autojump_clock, role, contains_defects):
     events, _, failure = await supervise(role, KeyError("a bug"), contains_defects=contains_defects)
     assert isinstance(failure, KeyError)
@@ -98,6 +98,6 @@ async def test_a_task_that_fails_while_it_is_cancelled_does_not_prevent_the_hand
             finally:
                 raise error
 
-    events, _, failure = await supervise(Role.ESSENTIAL, DAMAGE, bystander=listener)
+    events, _, failure = await supervise(TaskRole.ESSENTIAL, DAMAGE, bystander=listener)
     assert events == ["run", "clients ended", "handed over", "Raft ended"]
     assert failure is DAMAGE

@@ -18,7 +18,7 @@ import trio
 
 from tests.simulation.member import ThreadedMember
 from trioetcd.node.errors import STORAGE_FAILURES
-from trioetcd.node.supervisor import Role, Supervisor
+from trioetcd.node.supervisor import Supervisor, TaskRole
 from trioetcd.storage.engine import EngineDamage, TidyingFailed
 from trioetcd.storage.wal.segment import list_segments
 from trioetcd.testing.disk import MemoryFile, MemoryFileSystem
@@ -106,14 +106,18 @@ class DiskErrors:
             if name in _WHEN_MISSING:
                 return (_WHEN_MISSING[name],)
         elif task not in self._victims:
-            self._victims[task] = role is Role.ADVISORY or self._random.random() < self._essential_share
+            self._victims[task] = role is TaskRole.ADVISORY or self._random.random() < self._essential_share
         if self.number != ENOENT and not self._victims[task]:
             return None
         if name == "_live" and self._random.random() < 0.5:  # some reads fail halfway
             return None
         error = self._error(target, name, arguments)
         is_failed_sync = name == "sync_directory" and self.number != EMFILE
-        if isinstance(error, EngineDamage) or is_failed_sync or (role is not Role.ADVISORY and name != "size_bytes"):
+        if (
+            isinstance(error, EngineDamage)
+            or is_failed_sync
+            or (role is not TaskRole.ADVISORY and name != "size_bytes")
+        ):
             self.member.may_fail = True
         if isinstance(error, EngineDamage):
             self.damage_found_by = task
@@ -151,7 +155,7 @@ def delete_unneeded_files(member: ThreadedMember) -> None:
                 names.pop(Path(directory, str(name)), None)
 
 
-def _supervised_task() -> tuple[str, Role] | None:
+def _supervised_task() -> tuple[str, TaskRole] | None:
     """Return the name and role of the member's task that is running, or None during one of the simulator's checks."""
     frame = inspect.currentframe()
     while frame is not None and not (module := frame.f_globals.get("__name__", "")).startswith("trio._core"):

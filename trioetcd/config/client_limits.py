@@ -18,7 +18,7 @@ import yaml
 
 from trioetcd.config.errors import ConfigError, unreadable
 from trioetcd.config.yaml_nodes import NULL, compose, merged_entries, type_name
-from trioetcd.scheduling.fairness.limits import LOCAL, Entry, Limits, Network
+from trioetcd.scheduling.fairness.limits import LOCAL, LimitEntry, Limits, Network
 
 FILE_BYTES_MAX: Final = 256 << 10
 _SECTIONS: Final = ("default", "users", "addresses")
@@ -55,7 +55,7 @@ class _Parser:
             name: self._entry(node, "user", name)
             for name, node in self._mapping(sections.get("users"), "users").items()
         }
-        addresses: dict[Network | str, Entry] = {}
+        addresses: dict[Network | str, LimitEntry] = {}
         for text, node in self._mapping(sections.get("addresses"), "addresses").items():
             key = LOCAL if text == LOCAL else self._network(text, node)
             if key in addresses:
@@ -97,9 +97,9 @@ class _Parser:
                 return ip_network((mapped, network.prefixlen - _MAPPED_PREFIX_BITS))
         return network
 
-    def _entry(self, node: yaml.Node, kind: Literal["user", "address", "default"], name: str) -> Entry:
+    def _entry(self, node: yaml.Node, kind: Literal["user", "address", "default"], name: str) -> LimitEntry:
         settings = self._mapping(node, f"the entry for {name!r}" if name else "the default", _SETTINGS)
-        return Entry(kind, name, **{key.replace("-", "_"): self._value(key, one) for key, one in settings.items()})
+        return LimitEntry(kind, name, **{key.replace("-", "_"): self._value(key, one) for key, one in settings.items()})
 
     def _value(self, key: str, node: yaml.Node) -> Any:
         is_scalar = isinstance(node, yaml.ScalarNode)

@@ -148,7 +148,7 @@ def _why_not(peer: Statement | None) -> str:
 
 
 class _Peers:
-    """The other members, as a `Caller` that tries them in turn until one has a quorum."""
+    """The other members, as a `ClusterCaller` that tries them in turn until one has a quorum."""
 
     def __init__(
         self, config: MemberConfig, environment: Environment, meetings: Meetings, replacing: Replacing

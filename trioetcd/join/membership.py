@@ -38,7 +38,7 @@ _NOT_READY: Final = frozenset(
 _ALREADY_ADDED: Final = frozenset({ErrorKind.MEMBER_EXIST.message, ErrorKind.PEER_URL_EXIST.message})
 
 
-class Caller(Protocol):
+class ClusterCaller(Protocol):
     """Sends the requests of the Cluster service, as a `Client` does. Failures raise `EtcdError`."""
 
     async def call(self, request: object) -> Any: ...
@@ -79,7 +79,7 @@ def is_at(member: m.Member, peer_urls: Iterable[str]) -> bool:
     return urls_overlap(member.peerURLs, peer_urls)
 
 
-async def list_members(cluster: Caller, *, linearizable: bool = True) -> tuple[m.Member, ...]:
+async def list_members(cluster: ClusterCaller, *, linearizable: bool = True) -> tuple[m.Member, ...]:
     members = tuple((await cluster.call(m.MemberListRequest(linearizable=linearizable))).members)
     if not any(one.ID for one in members):
         raise ChangeRefused(
@@ -110,13 +110,13 @@ async def _when_ready[T](
         await trio.sleep(RETRY_SECONDS)
 
 
-async def relist_members(cluster: Caller, report: Report) -> tuple[m.Member, ...]:
+async def relist_members(cluster: ClusterCaller, report: Report) -> tuple[m.Member, ...]:
     """Like `list_members`, but outlast an outage, because the cluster has responded before."""
     return await _when_ready(partial(list_members, cluster), report, "waiting for the list of members")
 
 
 async def add_learner(
-    cluster: Caller, peer_urls: Sequence[str], report: Report, *, outage_seconds: float = inf
+    cluster: ClusterCaller, peer_urls: Sequence[str], report: Report, *, outage_seconds: float = inf
 ) -> Added:
     """Add a learner with these peer URLs, unless it was already added. Retry until the cluster accepts it.
 
@@ -143,7 +143,7 @@ async def add_learner(
     return await _when_ready(add, report, "waiting for the cluster to accept a new member", outage_seconds)
 
 
-async def promote(cluster: Caller, member_id: int, report: Report) -> None:
+async def promote(cluster: ClusterCaller, member_id: int, report: Report) -> None:
     """Promote a learner once it has caught up. Raises `ChangeRefused` if it is removed first."""
     send = partial(cluster.call, m.MemberPromoteRequest(ID=member_id))
     try:
@@ -155,7 +155,7 @@ async def promote(cluster: Caller, member_id: int, report: Report) -> None:
             raise
 
 
-async def remove(cluster: Caller, member_id: int, report: Report) -> None:
+async def remove(cluster: ClusterCaller, member_id: int, report: Report) -> None:
     """Remove a member, retrying until that is safe for the quorum."""
     send = partial(cluster.call, m.MemberRemoveRequest(ID=member_id))
     with suppress(MemberNotFound):  # already removed

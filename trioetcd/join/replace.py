@@ -21,8 +21,8 @@ from trioetcd.join.membership import (
     RETRY_SECONDS,
     Added,
     AlreadyStarted,
-    Caller,
     ChangeRefused,
+    ClusterCaller,
     Report,
     add_learner,
     is_at,
@@ -40,7 +40,7 @@ class UnknownMember(ChangeRefused):
 
 
 async def replace_member(
-    cluster: Caller,
+    cluster: ClusterCaller,
     old: str,
     peer_urls: Sequence[str],
     *,
@@ -98,7 +98,7 @@ async def replace_member(
 
 
 async def remove_if_down(
-    cluster: Caller,
+    cluster: ClusterCaller,
     leaving: m.Member,
     members: Sequence[m.Member],
     peer_urls: Sequence[str],
@@ -125,7 +125,7 @@ async def remove_if_down(
     return True
 
 
-async def _remove_first(cluster: Caller, leaving: m.Member, peer_urls: Sequence[str], report: Report) -> None:
+async def _remove_first(cluster: ClusterCaller, leaving: m.Member, peer_urls: Sequence[str], report: Report) -> None:
     """Check the new URLs before the removal, because the cluster checks them only when it adds the new member."""
     try:
         normalize_peer_urls(peer_urls)
@@ -158,7 +158,7 @@ def _not_found(members: Sequence[m.Member], old: str, peer_urls: Sequence[str]) 
     )
 
 
-async def _wait_started(cluster: Caller, member_id: int, report: Report) -> None:
+async def _wait_started(cluster: ClusterCaller, member_id: int, report: Report) -> None:
     """Wait until the member publishes its name, which it does when it starts serving."""
     while True:
         names = {one.ID: one.name for one in await relist_members(cluster, report)}

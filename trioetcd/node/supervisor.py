@@ -41,7 +41,7 @@ _FILE_ERRNOS: Final = frozenset(
 )
 
 
-class Role(Enum):
+class TaskRole(Enum):
     RAFT = auto()
     """An essential task that a leadership transfer needs."""
     ESSENTIAL = auto()
@@ -100,20 +100,20 @@ class Supervisor:
             if isinstance(cause, STORAGE_FAILURES):
                 self.fail(cause)
 
-    async def start(self, nursery: trio.Nursery, role: Role, run: Run, *args: object) -> None:
+    async def start(self, nursery: trio.Nursery, role: TaskRole, run: Run, *args: object) -> None:
         """Like `nursery.start`."""
         await nursery.start(self._run, role, partial(run, *args), name=_name_of(run))
 
-    def start_soon(self, nursery: trio.Nursery, role: Role, run: Run, *args: object) -> None:
+    def start_soon(self, nursery: trio.Nursery, role: TaskRole, run: Run, *args: object) -> None:
         """Like `nursery.start_soon`."""
         nursery.start_soon(self._run, role, lambda task_status: run(*args), name=_name_of(run))  # noqa: ARG005 # unused
 
     async def _run(
-        self, role: Role, run: Run, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, role: TaskRole, run: Run, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         status = _StartedOnce(task_status)
         with trio.CancelScope() as scope:
-            if role is not Role.RAFT:
+            if role is not TaskRole.RAFT:
                 self._scopes.append(scope)
                 if self.failure is not None:
                     scope.cancel()
@@ -135,10 +135,10 @@ class Supervisor:
                 await trio.sleep(RESTART_SECONDS)
         await trio.sleep_forever()  # keeps `nursery.start` from continuing the startup
 
-    def _handle(self, role: Role, error: Exception) -> bool:
+    def _handle(self, role: TaskRole, error: Exception) -> bool:
         """Log an error or record it as the member's failure. Return False if it must propagate instead."""
         causes, task = list(leaves(error)), trio.lowlevel.current_task().name
-        if role is Role.ADVISORY and not is_fatal(error):
+        if role is TaskRole.ADVISORY and not is_fatal(error):
             is_bug = not all(isinstance(cause, OSError | EngineClosed | StoreUnloaded) for cause in causes)
             if is_bug and not self._contains_defects:
                 return False

@@ -21,7 +21,7 @@ from trioetcd.net.sockets import accept
 from trioetcd.net.sockets.connection_limit import ConnectionLimit, Slot
 from trioetcd.net.tls.listener import TlsListener, open_accepted
 from trioetcd.node.errors import is_fatal
-from trioetcd.peer.checks import Refusal
+from trioetcd.peer.checks import PeerRefusal
 from trioetcd.peer.guarded import GuardedStream
 from trioetcd.peer.timeouts import PeerTimeouts
 
@@ -153,7 +153,7 @@ class PeerServer:
         if request.method not in route.method.split(", "):
             return Reply(405, b"Method Not Allowed\n", (TEXT, (b"Allow", route.method.encode())))
         if b"origin" in request.headers or may_be_rebound(request):  # browsers send an origin with every POST
-            return self._refused(request, Refusal(403, "web pages may not send requests to a peer URL"), 0)
+            return self._refused(request, PeerRefusal(403, "web pages may not send requests to a peer URL"), 0)
         try:
             return await route.serve(Exchange(request, connection, guard, rest))
         except BodyTooLarge as error:
@@ -170,11 +170,11 @@ class PeerServer:
         route = self._routes.get(parent)
         return (route, rest) if route is not None and route.has_rest and rest else (None, "")
 
-    def _refused(self, request: Request, refusal: Refusal, sender: int) -> Reply:
+    def _refused(self, request: Request, refusal: PeerRefusal, sender: int) -> Reply:
         self._log_refusal(request.path, refusal, sender)
         return text_reply(refusal.status, refusal.reason)
 
-    def _log_refusal(self, path: str, refusal: Refusal, sender: int) -> None:
+    def _log_refusal(self, path: str, refusal: PeerRefusal, sender: int) -> None:
         self.refused_requests += 1
         key = ("refused", sender, refusal.status, refusal.reason)
         if (held_back := self._throttle.admit(key)) is not None:

@@ -106,7 +106,7 @@ def revision_of(number: int, versions: Iterable[m.KeyValue]) -> Revision:
     return Revision(number, ops)
 
 
-class State(Protocol):
+class ChangeTarget(Protocol):
     """The parts of `StateMachine` that changes apply to."""
 
     store: MvccStore
@@ -114,7 +114,7 @@ class State(Protocol):
     auth: AuthStore
 
 
-def apply_changes(state: State, changes: Changes) -> None:
+def apply_changes(state: ChangeTarget, changes: Changes) -> None:
     """Apply a batch. Raises `Diverged` at the first inconsistent revision, which is not applied."""
     store, leases = state.store, state.leases
     for lease_id, ttl_seconds in changes.leases.items():

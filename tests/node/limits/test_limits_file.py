@@ -13,7 +13,7 @@ from trioetcd.cli import main
 from trioetcd.config import ConfigError
 from trioetcd.config.client_limits import FILE_BYTES_MAX, parse_limits
 from trioetcd.node.limits.limits_file import POLL_SECONDS
-from trioetcd.scheduling.fairness.limits import Entry, Limits
+from trioetcd.scheduling.fairness.limits import LimitEntry, Limits
 
 TEXT = "default:\n  calls-per-second: 1_000\nusers:\n  zoë:\n    blocked: yes  # for now\n"
 BLOCK = "addresses: {10.0.0.1: {blocked: true}}"
@@ -34,7 +34,10 @@ def parse(text: str | bytes) -> Limits:
     ],
 )
 def test_the_same_limits_however_they_are_saved(content):
-    assert parse(content).entries() == [Entry("user", "zoë", blocked=True), Entry("default", calls_per_second=1000)]
+    assert parse(content).entries() == [
+        LimitEntry("user", "zoë", blocked=True),
+        LimitEntry("default", calls_per_second=1000),
+    ]
 
 
 @pytest.mark.parametrize("text", ["", "\n", "\ufeff", "# nothing yet\n", "---\n", "{}", "users:\n  # app:\n"])

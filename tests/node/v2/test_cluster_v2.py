@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from tests.node.v2.v2_calls import ask, connected
 from tests.tools.standby.rig import enable_auth
 from trioetcd.log import null_logger
-from trioetcd.node.v2.auth import Caller, V2Auth
+from trioetcd.node.v2.auth import V2Auth, V2Caller
 from trioetcd.node.v2.keys import V2Keys
 from trioetcd.storage.v2.request import V2Request
 from trioetcd.testing.cluster import MemoryCluster
@@ -172,12 +172,12 @@ async def test_a_client_certificate_identifies_a_v2_user(autojump_clock: MockClo
         auth = V2Auth(keys=_keys_of(member), passwords=member.parts.passwords, log=null_logger())
         await auth.enable()
         await auth.delete_role("guest")
-        ann, root, nobody = Caller(certificate_user="ann"), Caller(certificate_user="root"), Caller()
+        ann, root, nobody = V2Caller(certificate_user="ann"), V2Caller(certificate_user="root"), V2Caller()
         access = {"writes": False, "recursive": False}
         assert [await auth.may_access(one, b"/open", **access) for one in (ann, root, nobody)] == [True, True, False]
         assert [await auth.may_access(one, b"/x", **access) for one in (ann, root, nobody)] == [False, True, False]
         assert [await auth.is_root(one) for one in (ann, root, nobody)] == [False, True, False]
-        assert not await auth.is_root(Caller(b"Basic x", certificate_user="root")), (
+        assert not await auth.is_root(V2Caller(b"Basic x", certificate_user="root")), (
             "an invalid Authorization header must deny root access even with a client certificate for root"
         )
 
@@ -189,7 +189,7 @@ async def test_authentication_runs_bcrypt_even_for_an_unknown_user(autojump_cloc
         auth = V2Auth(keys=_keys_of(member), passwords=member.parts.passwords, log=null_logger())
         await auth.enable()
         with patch.object(bcrypt, "hashpw", wraps=bcrypt.hashpw) as hashpw:
-            assert not await auth.is_root(Caller(b"Basic " + b64encode(b"nobody:p")))
+            assert not await auth.is_root(V2Caller(b"Basic " + b64encode(b"nobody:p")))
         assert hashpw.call_count == 1
 
 

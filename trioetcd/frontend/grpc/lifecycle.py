@@ -4,7 +4,7 @@ from enum import Enum, auto
 from typing import Final
 
 
-class State(Enum):
+class SessionState(Enum):
     SERVING = auto()
     ANNOUNCED = auto()  # GOAWAY was sent, but calls that were already on their way are accepted
     DRAINING = auto()  # new calls are refused, and pending calls run to completion
@@ -17,10 +17,10 @@ class Trigger(Enum):
     CLOSE = auto()  # a disconnect, an error, a keepalive timeout, or the end of the last call while draining
 
 
-TRANSITIONS: Final[dict[State, dict[Trigger, State]]] = {
-    State.SERVING: {Trigger.SHUTDOWN: State.ANNOUNCED, Trigger.CLOSE: State.CLOSING},
-    State.ANNOUNCED: {Trigger.GOAWAY_ACKED: State.DRAINING, Trigger.CLOSE: State.CLOSING},
-    State.DRAINING: {Trigger.CLOSE: State.CLOSING},
-    State.CLOSING: {},
+TRANSITIONS: Final[dict[SessionState, dict[Trigger, SessionState]]] = {
+    SessionState.SERVING: {Trigger.SHUTDOWN: SessionState.ANNOUNCED, Trigger.CLOSE: SessionState.CLOSING},
+    SessionState.ANNOUNCED: {Trigger.GOAWAY_ACKED: SessionState.DRAINING, Trigger.CLOSE: SessionState.CLOSING},
+    SessionState.DRAINING: {Trigger.CLOSE: SessionState.CLOSING},
+    SessionState.CLOSING: {},
 }
 """A trigger that is missing from a state's row is ignored, because the client, timers and shutdown race."""

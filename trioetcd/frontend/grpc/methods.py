@@ -23,7 +23,7 @@ _VERSIONS_MAX: Final = 8
 """The number of client versions for which method objects are cached."""
 
 
-class Refusal(Method):
+class RefusingMethod(Method):
     """Rejects every request with the same error."""
 
     def __init__(self, error: ApiError, *, http_status: int = 200) -> None:
@@ -52,7 +52,7 @@ class Methods:
             return GrpcRoute(PlainRequests(), is_grpc=False)
         if head.method != b"POST":
             text = f'Received a HEADERS frame with :method "{head.method.decode("latin-1")}" which should be POST'
-            return GrpcRoute(Refusal(internal(text), http_status=405))
+            return GrpcRoute(RefusingMethod(internal(text), http_status=405))
         make_method = self._rows.get(head.path)
         try:
             if is_expired(parse_timeout(head.first(TIMEOUT))):  # present unless the header cache cut it out
@@ -61,10 +61,10 @@ class Methods:
                 return GrpcRoute(self._unknown(head.path))
             method = make_method(client_version_of(head))
         except ApiError as error:
-            return GrpcRoute(Refusal(error))
+            return GrpcRoute(RefusingMethod(error))
         return GrpcRoute(method, context_of(head))
 
-    def _unknown(self, path: bytes) -> Refusal:
+    def _unknown(self, path: bytes) -> RefusingMethod:
         name = path.decode("latin-1")
         service, slash, method = name.removeprefix("/").rpartition("/")
         if not slash:
@@ -73,7 +73,7 @@ class Methods:
             text = f"unknown method {method} for service {service}"
         else:
             text = f"unknown service {service}"
-        return Refusal(ApiError(Code.UNIMPLEMENTED, text))
+        return RefusingMethod(ApiError(Code.UNIMPLEMENTED, text))
 
 
 def build_methods(*, member: FrontendMember, max_request_bytes: int) -> Methods:

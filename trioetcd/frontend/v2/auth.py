@@ -11,7 +11,7 @@ from trioetcd.frontend.v2.responses import Responder, read_body
 from trioetcd.net.http11 import Request, ServerConnection
 from trioetcd.node.calls import CallContext
 from trioetcd.node.v2.auth import V2Auth
-from trioetcd.node.v2.records import Role, User, V2AuthError
+from trioetcd.node.v2.records import User, V2AuthError, V2Role
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 
 PREFIX: Final = "/v2/auth"
@@ -117,7 +117,7 @@ class AuthHandler:
         if method == "DELETE":
             await auth.delete_role(name)
             return 200, ""
-        given = Role.parse(body)
+        given = V2Role.parse(body)
         if given.name != name:
             raise V2AuthError(400, "Role JSON name does not match the name in the URL")
         if all(change is None or change.is_empty for change in (given.grant, given.revoke)):
@@ -128,7 +128,7 @@ class AuthHandler:
         return 200, (await auth.update_role(given)).json()
 
 
-def _with_roles(user: User, roles: Iterable[Role]) -> str:
+def _with_roles(user: User, roles: Iterable[V2Role]) -> str:
     """Encode a user with full role objects instead of role names."""
     encoded = ",".join(role.json() for role in roles)
     return f'{{"user":{quote(user.name)}' + (f',"roles":[{encoded}]}}' if encoded else "}")

@@ -12,7 +12,7 @@ from trioetcd.net.http11 import HeaderList, Request, ServerConnection
 from trioetcd.net.sockets.pieces import Parts
 from trioetcd.node.calls import CallContext
 from trioetcd.node.limits.charges import Refused, until_blocked
-from trioetcd.node.v2.auth import Caller
+from trioetcd.node.v2.auth import V2Caller
 from trioetcd.node.v2.keys import Waiting
 from trioetcd.node.v2.services import V2Services
 from trioetcd.scheduling.fairness.flows import Client, current_flow
@@ -120,7 +120,7 @@ class KeysHandler:
         encoded = encode_action(event) if hides else encode_event(event)
         await self._responder.send(connection, request, status, self._fields(event.index), encoded)
 
-    async def _has_access(self, caller: Caller, change: V2Request) -> bool:
+    async def _has_access(self, caller: V2Caller, change: V2Request) -> bool:
         return await self._auth.may_access(
             caller,
             change.path.removeprefix(KEYS_PATH),
@@ -140,7 +140,9 @@ class KeysHandler:
 
     # -- reads
 
-    async def _read(self, connection: ServerConnection, request: Request, parsed: KeysRequest, caller: Caller) -> None:
+    async def _read(
+        self, connection: ServerConnection, request: Request, parsed: KeysRequest, caller: V2Caller
+    ) -> None:
         if parsed.quorum and request.method == "GET":
             await self._keys.wait_linearizable()
         elif parsed.wait:
@@ -177,7 +179,9 @@ class KeysHandler:
                 chunk = await next_slice(slices)
             await connection.end_stream()
 
-    async def _wait(self, connection: ServerConnection, request: Request, parsed: KeysRequest, caller: Caller) -> None:
+    async def _wait(
+        self, connection: ServerConnection, request: Request, parsed: KeysRequest, caller: V2Caller
+    ) -> None:
         """Send the headers immediately, then stream events for as long as the caller has access."""
         index = self._keys.store.index
         change, client = parsed.change, current_flow.get().client

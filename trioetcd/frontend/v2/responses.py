@@ -8,7 +8,7 @@ from trioetcd.frontend.http.response_headers import JSON, TEXT, Cors
 from trioetcd.frontend.v2.encoding import encode_error
 from trioetcd.net.http11 import BodyTooLarge, HeaderList, Request, ServerConnection, prepare_head
 from trioetcd.node.calls import CallContext
-from trioetcd.node.v2.auth import Caller
+from trioetcd.node.v2.auth import V2Caller
 from trioetcd.scheduling.fairness.flows import current_flow
 from trioetcd.storage.v2.errors import V2Error
 
@@ -32,13 +32,13 @@ class Responder:
         self.rejected: set[Request] = set()
         self._is_audited = is_audited
 
-    def caller_of(self, request: Request, context: CallContext) -> Caller:
+    def caller_of(self, request: Request, context: CallContext) -> V2Caller:
         """Return the unverified credentials of a request."""
         if request in self.rejected:
-            return Caller(b"rejected")
+            return V2Caller(b"rejected")
         is_recorded = self._is_audited and request.method not in READ_METHODS
         on_verified = partial(self.users.__setitem__, request) if is_recorded else None
-        return Caller(request.headers.get(b"authorization", b""), context.http_certificate_user, on_verified)
+        return V2Caller(request.headers.get(b"authorization", b""), context.http_certificate_user, on_verified)
 
     def head(self, request: Request, status: int, fields: HeaderList) -> bytes:
         """Encode the status line and headers, adding those for CORS."""

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from trioetcd.log import Logger
 from trioetcd.node.auth.passwords import Passwords
 from trioetcd.node.v2.keys import V2Keys
-from trioetcd.node.v2.records import EVERYTHING, GUEST, ROOT, Role, User, V2AuthError
+from trioetcd.node.v2.records import EVERYTHING, GUEST, ROOT, User, V2AuthError, V2Role
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 from trioetcd.storage.v2.request import AUTH_PATH, V2Request
 from trioetcd.storage.v2.tree import Directory, File
@@ -25,7 +25,7 @@ _ENABLED: Final = AUTH_PATH + b"/enabled"
 _USERS: Final = AUTH_PATH + b"/users"
 _ROLES: Final = AUTH_PATH + b"/roles"
 
-_ROOT_ROLE: Final = Role(name=ROOT, access=EVERYTHING)
+_ROOT_ROLE: Final = V2Role(name=ROOT, access=EVERYTHING)
 
 
 class Credentials(NamedTuple):
@@ -39,7 +39,7 @@ class Credentials(NamedTuple):
         return f"Credentials({self.name!r})"
 
 
-class Caller(NamedTuple):
+class V2Caller(NamedTuple):
     """A request's Authorization header and client certificate name. The name is used if the header is absent."""
 
     authorization: bytes = b""
@@ -86,7 +86,7 @@ class V2Auth:
         guest = self._role(GUEST)
         return not self.is_enabled or (guest is not None and not guest.access.is_empty)
 
-    async def may_access(self, caller: Caller, key: bytes, *, writes: bool, recursive: bool) -> bool:
+    async def may_access(self, caller: V2Caller, key: bytes, *, writes: bool, recursive: bool) -> bool:
         """Return whether the caller may access `key`. Anonymous callers have the guest role."""
         if not self.is_enabled:
             return True
@@ -98,20 +98,20 @@ class V2Auth:
         roles = () if user is None else map(self._role, user.roles or ())
         return any(role is not None and role.allows(path, writes=writes, recursive=recursive) for role in roles)
 
-    async def is_root(self, caller: Caller) -> bool:
+    async def is_root(self, caller: V2Caller) -> bool:
         """Return whether the caller may perform administrative requests."""
         if not self.is_enabled:
             return True
         user = await self._authenticated(caller)
         return user is not None and ROOT in (user.roles or ())
 
-    async def _authenticated(self, caller: Caller) -> User | None:
+    async def _authenticated(self, caller: V2Caller) -> User | None:
         user = await self.verify(caller)
         if user is not None and caller.on_verified is not None:
             caller.on_verified(user.name)
         return user
 
-    def recognize(self, caller: Caller) -> User | None:
+    def recognize(self, caller: V2Caller) -> User | None:
         """Return the caller's user if that takes no password check."""
         if not caller.authorization:
             return self._user(caller.certificate_user) if caller.certificate_user else None
@@ -120,7 +120,7 @@ class V2Auth:
             return None
         return user if self._checked.get(user.name) == _digest(user, given) else None
 
-    async def verify(self, caller: Caller) -> User | None:
+    async def verify(self, caller: V2Caller) -> User | None:
         """Return the caller's user, or None if it is anonymous or its credentials are wrong."""
         if (user := self.recognize(caller)) is not None or (given := basic_credentials(caller.authorization)) is None:
             return user
@@ -144,7 +144,7 @@ class V2Auth:
         if self._user(ROOT) is None:
             raise V2AuthError(409, "auth: No root user available, please create one")
         if self._role(GUEST) is None:
-            await self.create_role(Role(name=GUEST, access=EVERYTHING))
+            await self.create_role(V2Role(name=GUEST, access=EVERYTHING))
         await self._write(_ENABLED, "true", exists=True)
         self._log.info("enabled v2 API authentication")
 
@@ -210,17 +210,17 @@ class V2Auth:
 
     # -- roles
 
-    def roles(self) -> list[Role]:
+    def roles(self) -> list[V2Role]:
         """Return all roles, including root, sorted by name."""
         return [role for name in sorted([ROOT, *self._names(_ROLES)]) if (role := self._role(name)) is not None]
 
-    def role(self, name: str) -> Role:
+    def role(self, name: str) -> V2Role:
         role = self._role(name)
         if role is None:
             raise V2AuthError(404, f"auth: Role {name} does not exist.")
         return role
 
-    async def create_role(self, role: Role) -> None:
+    async def create_role(self, role: V2Role) -> None:
         _refuse_root_role(role.name)
         try:
             await self._write(_below(_ROLES, role.name), role.json(), exists=False)
@@ -229,7 +229,7 @@ class V2Auth:
                 raise V2AuthError(409, f"auth: Role {role.name} already exists.") from error
             raise
 
-    async def update_role(self, change: Role) -> Role:
+    async def update_role(self, change: V2Role) -> V2Role:
         """Grant and revoke permissions."""
         _refuse_root_role(change.name)
         await self._keys.wait_linearizable()
@@ -237,7 +237,7 @@ class V2Auth:
         file, before = self._read(path), self._role(change.name)
         if file is None or before is None:
             raise V2AuthError(404, f"auth: Role {change.name} does not exist.")
-        after = Role(name=before.name, access=before.access.granted(change.grant).revoked(change.revoke))
+        after = V2Role(name=before.name, access=before.access.granted(change.grant).revoked(change.revoke))
         if after == before:
             raise V2AuthError(400, "auth: Role not updated. Use grant/revoke to update the role.")
         await self._write(path, after.json(), exists=True, index=file.modified)
@@ -269,11 +269,11 @@ class V2Auth:
         file = self._read(_below(_USERS, name))
         return None if file is None else _with_root_role(User.parse(file.value))
 
-    def _role(self, name: str) -> Role | None:
+    def _role(self, name: str) -> V2Role | None:
         if name == ROOT:
             return _ROOT_ROLE
         file = self._read(_below(_ROLES, name))
-        return None if file is None else Role.parse(file.value)
+        return None if file is None else V2Role.parse(file.value)
 
     async def _write(self, path: bytes, value: str, *, exists: bool, index: int = 0) -> None:
         await self._make_directories()

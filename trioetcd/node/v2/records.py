@@ -77,7 +77,7 @@ def _removed(present: Sequence[str] | None, less: Sequence[str] | None) -> tuple
 
 
 @dataclass(frozen=True, kw_only=True)
-class Role:
+class V2Role:
     """A v2 role. `grant` and `revoke` are used in update requests."""
 
     name: str
@@ -97,7 +97,7 @@ class Role:
         return "".join(f',"{name}":{access.json()}' for name, access in parts if access is not None)
 
     @classmethod
-    def parse(cls, text: str | bytes) -> Role:
+    def parse(cls, text: str | bytes) -> V2Role:
         """Parse a role from JSON, or raise `BadShape`."""
         members = _members(_load(text))
         grant, revoke = (

@@ -8,7 +8,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from trioetcd.scheduling.fairness.flows import Client, Flow
-from trioetcd.scheduling.fairness.limits import LOCAL, Allowance, Entry, Limits, Totals
+from trioetcd.scheduling.fairness.limits import LOCAL, Allowance, LimitEntry, Limits, Totals
 from trioetcd.scheduling.fairness.turns import Turns
 from trioetcd.util.buffer_memory import BufferMemory
 
@@ -98,7 +98,7 @@ class Clients:
             client.allowance = Allowance(entry, self.totals[entry.kind, entry.name])
         client.update_pace()
 
-    def _entry_of(self, client: Client) -> Entry | None:
+    def _entry_of(self, client: Client) -> LimitEntry | None:
         if client.is_user:
             return self._limits.of_user(client.name, is_root=client.is_root)
         return self._limits.of_address(client.name)

@@ -16,7 +16,7 @@ LOCAL: Final = "local"
 type Network = IPv4Network | IPv6Network
 
 
-class Entry(NamedTuple):
+class LimitEntry(NamedTuple):
     """One entry of the limits file. None means no limit."""
 
     kind: Literal["user", "address", "default"]
@@ -31,17 +31,17 @@ class Entry(NamedTuple):
 class Limits:
     """The content of the limits file."""
 
-    default: Entry | None = None
-    users: Mapping[str, Entry] = field(default_factory=dict)
-    addresses: Mapping[Network | str, Entry] = field(default_factory=dict)  # the only string is `LOCAL`
+    default: LimitEntry | None = None
+    users: Mapping[str, LimitEntry] = field(default_factory=dict)
+    addresses: Mapping[Network | str, LimitEntry] = field(default_factory=dict)  # the only string is `LOCAL`
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[LimitEntry]:
         return [*self.users.values(), *self.addresses.values(), *filter(None, [self.default])]
 
-    def of_user(self, name: str, *, is_root: bool) -> Entry | None:
+    def of_user(self, name: str, *, is_root: bool) -> LimitEntry | None:
         return self.users.get(name, None if is_root else self.default)
 
-    def of_address(self, host: str) -> Entry | None:
+    def of_address(self, host: str) -> LimitEntry | None:
         if host == LOCAL or not self._prefix_lengths:
             return self.addresses.get(host, self.default)
         address = ip_address(host.partition("%")[0])  # a link-local address names its interface
@@ -69,7 +69,7 @@ class Allowance:
 
     __slots__ = ("_calls_left", "_counted_at", "_places", "entry", "totals")
 
-    def __init__(self, entry: Entry, totals: Totals) -> None:
+    def __init__(self, entry: LimitEntry, totals: Totals) -> None:
         self.entry: Final = entry
         self.totals: Final = totals
         self._calls_left = 0.0

@@ -67,7 +67,7 @@ def ttl_seconds(expires: int, now: int) -> int:
     return -((now - expires) // _SECOND) if expires else 0
 
 
-class History:
+class EventHistory:
     """The most recent events, one per store index."""
 
     def __init__(self, *, engine: Reader, writes: PendingWrites) -> None:

@@ -15,7 +15,7 @@ from trioetcd.storage.engine import Reader
 from trioetcd.storage.schema import V2_DIRECTORY_UPDATED, V2_STATE
 from trioetcd.storage.state_component import Component
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
-from trioetcd.storage.v2.events import Event, History, NodeInfo, ttl_seconds
+from trioetcd.storage.v2.events import Event, EventHistory, NodeInfo, ttl_seconds
 from trioetcd.storage.v2.request import KEYS_PATH, V2DirectoryUpdate, V2Request
 from trioetcd.storage.v2.tree import NAMESPACES, Directory, File, Node, Tree, as_node
 from trioetcd.storage.v2.watchers import Watcher, Watchers
@@ -55,7 +55,7 @@ class V2Store(Component):
         self.index, next_number = state[:2]  # index of the latest change
         self._checksum = state[2]  # covers all events; used to compare members
         self.tree = Tree(engine=engine, writes=writes, next_number=next_number)
-        self._history = History(engine=engine, writes=writes)
+        self._history = EventHistory(engine=engine, writes=writes)
         self._watchers = Watchers()
         self._now = 0
         self.counts: Counter[str] = Counter()

@@ -39,8 +39,8 @@ from trioetcd.tools.backup.recording import (
     CHECK_SECONDS,
     FENCED,
     RETRY_SECONDS,
-    Progress,
     Recording,
+    RecordingProgress,
     Schedule,
     Unproven,
     is_fenced,
@@ -63,7 +63,7 @@ _EXPIRE_SECONDS: Final = 600.0
 _HEALTHY_LAG_SECONDS: Final = 30.0
 """In addition to the upload interval."""
 _UNCHECKED_SECONDS: Final = 2 * CHECK_SECONDS
-_NOTHING: Final = Progress(0, -inf)
+_NOTHING: Final = RecordingProgress(0, -inf)
 
 
 class BackupStatus(NamedTuple):

@@ -53,7 +53,7 @@ class Schedule(NamedTuple):
     segment_bytes: int = SEGMENT_BYTES
 
 
-class Progress(NamedTuple):
+class RecordingProgress(NamedTuple):
     revision: int
     synced_at: float
     """No later revision was committed before this time on Trio's clock."""
@@ -97,7 +97,7 @@ class Recording:
         self.number = writer.number
         self.manifest = writer.manifest
         self.history = history
-        self.stored = Progress(position.revision, -inf)
+        self.stored = RecordingProgress(position.revision, -inf)
         self.divergence: Diverged | None = None
         self.is_fenced = False
         self.problem = ""
@@ -121,7 +121,9 @@ class Recording:
         self._term = 0  # in which the history was last read
         self._history_at = -inf
         self._has_connected = is_resumed
-        self._batch: tuple[bytes, Summary, Progress] | None = None  # taken from the buffer, and not known to be stored
+        self._batch: tuple[bytes, Summary, RecordingProgress] | None = (
+            None  # taken from the buffer, and not known to be stored
+        )
         self._synced_at = -inf
         self._compact_revision = 1
         self._hash_at = -inf
@@ -326,7 +328,7 @@ class Recording:
     async def _write_batch(self) -> None:
         if self._batch is None:
             summary, self._summary = (self._summary or Summary())._replace(revision=self.revision), None
-            self._batch = (bytes(self._buffer), summary, Progress(self.revision, self._synced_at))
+            self._batch = (bytes(self._buffer), summary, RecordingProgress(self.revision, self._synced_at))
             self._buffer.clear()
             self._notify()
         while self._new_histories:

@@ -34,7 +34,7 @@ class RecentResponses:
         return any(at > since and period <= period_max for period, at in self._responded_at.items())
 
 
-class Progress:
+class CallProgress:
     """The progress of one call, which starts now."""
 
     def __init__(self, recent: RecentResponses) -> None:

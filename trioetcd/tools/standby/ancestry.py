@@ -13,7 +13,7 @@ from trioetcd.client.errors import Unimplemented
 from trioetcd.storage.changes import Diverged
 from trioetcd.storage.identity.history import History, Relation, compare, decode_history, shared_revision
 from trioetcd.tools.standby.session import header_of, read_status
-from trioetcd.tools.standby.source import SCAN_SECONDS, Caller, Source, call
+from trioetcd.tools.standby.source import SCAN_SECONDS, Source, UnaryCaller, call
 
 _PAGE_KEYS: Final = 200
 
@@ -29,7 +29,7 @@ class Unproven(Diverged):
         )
 
 
-async def read_any_status(cluster: Caller) -> StandbyResponse:
+async def read_any_status(cluster: UnaryCaller) -> StandbyResponse:
     """Like `read_status`, but etcd has an empty status."""
     try:
         return await read_status(cluster)
@@ -48,7 +48,7 @@ def describe_divergence(own: History, revision: int, theirs: History) -> str:
     return f"the source was restored or replaced, or it was rolled back, so {only_here} only on this cluster"
 
 
-async def lacks_keys(source: Source, source_revision: int, cluster: Caller, revision: int) -> bool:
+async def lacks_keys(source: Source, source_revision: int, cluster: UnaryCaller, revision: int) -> bool:
     """Return whether a key of the cluster at `revision` is missing or different in the source at `source_revision`."""
     ours = m.RangeRequest(key=b"\0", range_end=b"\0", limit=_PAGE_KEYS, revision=revision, serializable=True)
     while True:
@@ -68,7 +68,7 @@ async def lacks_keys(source: Source, source_revision: int, cluster: Caller, revi
 
 
 async def local_changes(
-    own: StandbyResponse, cluster: Caller, source: Source, *, trusts: bool = False
+    own: StandbyResponse, cluster: UnaryCaller, source: Source, *, trusts: bool = False
 ) -> Diverged | None:
     """Return an error that describes the data that only this cluster may have, if there is any.
 

@@ -29,7 +29,7 @@ from trioetcd.tools.standby.fence import (
 from trioetcd.tools.standby.promotion import PromotionFailed, check_writable
 from trioetcd.tools.standby.roster import maybe_running
 from trioetcd.tools.standby.session import NotStandby, StandbySession, header_of, read_status
-from trioetcd.tools.standby.source import CALL_SECONDS, Caller, Runtime, Source, WrongCluster
+from trioetcd.tools.standby.source import CALL_SECONDS, Runtime, Source, UnaryCaller, WrongCluster
 
 _ADVICE: Final = "If you are sure that the source cannot accept writes, omit --source-endpoints"
 _SECOND: Final = "Promoting this one too would create a second writable cluster. If it is lost, add --ignore-fence"
@@ -41,7 +41,7 @@ async def force_promotion(
     *,
     source: Client | None,
     source_endpoints: Sequence[str],
-    standby: Caller,
+    standby: UnaryCaller,
     bump: int,
     runtime: Runtime,
     ignores_fence: bool = False,
@@ -85,7 +85,7 @@ def _refusal(alarms: Alarms) -> PromotionFailed:
     return PromotionFailed(f"{OVERTAKEN} {_SECOND}")
 
 
-async def _check_silent(standby: Caller) -> None:
+async def _check_silent(standby: UnaryCaller) -> None:
     """Raise `PromotionFailed` if a replicator still reaches the source. Each of its heartbeats needs a quorum there."""
     synced_ms = (await read_status(standby)).synced_ms
     for _ in range(2):  # one heartbeat may have been in flight

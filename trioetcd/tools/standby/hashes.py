@@ -13,7 +13,7 @@ from trioetcd.storage.changes import Diverged
 from trioetcd.storage.standby.states import Event
 from trioetcd.tools.standby.replicator import Replicator
 from trioetcd.tools.standby.session import StandbySession, read_status
-from trioetcd.tools.standby.source import SCAN_SECONDS, Caller, Source, call
+from trioetcd.tools.standby.source import SCAN_SECONDS, Source, UnaryCaller, call
 
 _RETRY_SECONDS: Final = 1.0
 _HASH_ATTEMPTS: Final = 5
@@ -35,7 +35,7 @@ async def _align(replicator: Replicator) -> None:
     await replicator.sync_compaction()
 
 
-async def compare_hashes(source: Source, standby: Caller, align: Callable[[], Awaitable[None]]) -> int:
+async def compare_hashes(source: Source, standby: UnaryCaller, align: Callable[[], Awaitable[None]]) -> int:
     """Compare HashKV at the source's current revision and return that revision. Raises `Diverged` on a mismatch.
 
     Hashes depend on the compact revision, so a concurrent compaction makes an attempt inconclusive. etcd's hash can

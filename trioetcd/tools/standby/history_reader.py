@@ -7,13 +7,13 @@ import trio
 from trioetcd.api.standby import Action, StandbyRequest
 from trioetcd.client.errors import Unimplemented
 from trioetcd.storage.identity.history import NO_HISTORY, History, decode_history
-from trioetcd.tools.standby.source import Caller, call
+from trioetcd.tools.standby.source import UnaryCaller, call
 
 _BRANCH_PAUSES_SECONDS: Final = (0.05, 0.1, 0.2, 0.4)
 """Short in total, because a leader without an origin opens no branch (`node/identity/announcer.py`)."""
 
 
-async def fetch_history(cluster: Caller) -> History:
+async def fetch_history(cluster: UnaryCaller) -> History:
     """Read the history linearizably. etcd has none. May raise `EtcdError`.
 
     A new leader accepts writes just before it opens its branch. This waits for the branch, because a copy that took
@@ -27,7 +27,7 @@ async def fetch_history(cluster: Caller) -> History:
     return await read_history(cluster)
 
 
-async def read_history(cluster: Caller) -> History:
+async def read_history(cluster: UnaryCaller) -> History:
     """Like `fetch_history`, for a caller that has already waited in the cluster's term."""
     try:
         status = await call(cluster, StandbyRequest(action=Action.STATUS))
