@@ -162,7 +162,7 @@ def _simulated(world):
     replacements = {
         "trioetcd.cli.ctl.command.run_interruptibly": _hand_over,
         "trioetcd.client.client.network": world.network,
-        "trioetcd.cli.ctl.pages.network": world.network,
+        "trioetcd.tools.pages.network": world.network,
         "trio.to_thread.run_sync": _run_inline,
         "trioetcd.cli.replication.runtime.time": SimpleNamespace(time=lambda: START_OF_TIME + trio.current_time()),
         "trioetcd.cli.replication.runtime.open_sink": lambda *_, **__: _Stderr(),

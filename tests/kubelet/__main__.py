@@ -21,7 +21,7 @@ from tests.kubelet.downloads import download
 from tests.kubelet.example import Example, example
 from tests.kubelet.node import Node, require_kernel, running_node
 from tests.kubelet.stateful_set import StatefulSet, earlier, plain, secure
-from trioetcd.cli.process.cleanup import exit_on_signals
+from trioetcd.util.fatal_signals import exit_on_signals
 
 UNDER_PODMAN = {"image": check_image, "compose": check_compose}
 ON_KUBERNETES = {

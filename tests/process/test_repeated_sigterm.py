@@ -16,7 +16,7 @@ SECONDS_MAX = 60
 PROGRAM = """
 from trioetcd.cli import main
 from trioetcd.cli.member import local_cluster
-from trioetcd.cli.process import stop_requests
+from trioetcd.util import stop_requests
 stop_requests.REPEAT_SECONDS = 600  # a busy machine needs more than a second
 local_cluster._USUAL_PORTS = ()
 main()

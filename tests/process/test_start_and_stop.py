@@ -12,7 +12,7 @@ import pytest
 
 from tests.harness.servers import Server, healthy, lone_member, running
 from tests.process.client import Refused, b64, call, everything, open_watch, put
-from trioetcd.cli.process.stop_requests import REPEAT_SECONDS
+from trioetcd.util.stop_requests import REPEAT_SECONDS
 
 pytestmark = pytest.mark.process
 

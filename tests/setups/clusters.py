@@ -19,8 +19,8 @@ from tests.setups.launcher import PATIENCE_SECONDS, Launcher, Process, eventuall
 from tests.setups.link import link
 from tests.setups.ports import new_port
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.pages import fetch_page
 from trioetcd.client import Tls, blocking
+from trioetcd.tools.pages import fetch_page
 
 PREFIX = "app/"
 """The keys that the user without the root role may use."""

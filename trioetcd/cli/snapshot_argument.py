@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 
 import click
 
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.input_file import InputFile
 from trioetcd.util import file_checks
+from trioetcd.util.terminal import escape_line
 
 
 class _Packing(NamedTuple):

@@ -23,7 +23,7 @@ PROGRAM = """
 import sys
 from trioetcd.cli import main
 from trioetcd.cli.ctl import locked_command
-from trioetcd.cli.process import stop_requests
+from trioetcd.util import stop_requests
 locked_command._GRACE_SECONDS = stop_requests.REPEAT_SECONDS = 0.2
 {}
 main(sys.argv[1:])

@@ -9,11 +9,11 @@ from click.testing import CliRunner
 
 from tests.harness.servers import lone_member, running
 from trioetcd.cli import main
-from trioetcd.cli.ctl import folders
-from trioetcd.cli.ctl.folders import Listing, entry_of
 from trioetcd.client import blocking, put_op
 from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
+from trioetcd.tools.keys import folders
+from trioetcd.tools.keys.folders import Listing, entry_of
 
 LARGE_FOLDER = [b"a/large/%04d" % number for number in range(1100)]
 

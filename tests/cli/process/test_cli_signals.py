@@ -7,9 +7,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trioetcd.cli.process import stop_requests
 from trioetcd.cli.process.signals import stop_on_signals
 from trioetcd.log import null_logger
+from trioetcd.util import stop_requests
 
 
 @pytest.fixture

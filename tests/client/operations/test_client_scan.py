@@ -7,10 +7,10 @@ import pytest
 from trio.testing import MockClock
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.folders import Listing, entry_of
 from trioetcd.client import FROM_KEY
 from trioetcd.client.operations.scan import Scan
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.keys.folders import Listing, entry_of
 
 
 @pytest.mark.parametrize(("revision", "keys"), [(0, [b"", b"\0", b"a"]), (-1, [b"a", b"b"])])

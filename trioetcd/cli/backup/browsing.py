@@ -10,7 +10,6 @@ import click
 
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.ctl.arguments import OneOf, command
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.leading import LeadingOption
 from trioetcd.cli.replication.runtime import real_runtime
 from trioetcd.tools.backup.archive import BackupError, WrongKey, format_time, generation_name
@@ -20,6 +19,7 @@ from trioetcd.tools.backup.generation import Archive, Generation
 from trioetcd.tools.backup.selection import describe_kept
 from trioetcd.tools.backup.survey import Survey
 from trioetcd.util.go_values import duration_seconds
+from trioetcd.util.terminal import escape_line
 
 _write_out_option = click.option(
     "-w",

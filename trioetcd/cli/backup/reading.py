@@ -12,14 +12,14 @@ from typing import Any, Final
 
 import click
 
-from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.settings import Duration
-from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.cli.replication.runtime import explained_failures
 from trioetcd.cli.stores import identity_option, open_store
 from trioetcd.tools.backup.generation import Archive
 from trioetcd.tools.backup.reader import Patience
 from trioetcd.tools.backup.stores import Cipher, Outage
+from trioetcd.util.fatal_signals import exit_on_signals
+from trioetcd.util.terminal import escape_line, escape_text
 
 _TERMINAL_SECONDS: Final = 0.2
 _LOG_SECONDS: Final = 10.0

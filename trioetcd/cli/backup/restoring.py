@@ -13,7 +13,6 @@ from trioetcd.cli.backup.reading import Console, location_argument, parse_time, 
 from trioetcd.cli.backup.stopping import scratch_directory
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.file_argument import FileArgument
-from trioetcd.cli.output_file import is_stdout, output_file, require_new
 from trioetcd.cli.replication.runtime import PositiveDuration, real_runtime
 from trioetcd.storage.engine import Engine
 from trioetcd.tools.backup import restore as rebuilding
@@ -23,6 +22,7 @@ from trioetcd.tools.backup.generation import Archive, Generation, Place
 from trioetcd.tools.backup.selection import Point, Target, latest, with_chosen
 from trioetcd.tools.backup.survey import Survey
 from trioetcd.tools.backup.verification import Verification
+from trioetcd.tools.output_file import is_stdout, output_file, require_new
 from trioetcd.util import file_checks
 
 _CLOCK_SKEW_SECONDS: Final = 60.0

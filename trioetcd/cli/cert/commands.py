@@ -23,11 +23,11 @@ from trioetcd.cli.cert.issuing import (
 )
 from trioetcd.cli.cert.permitted_names import PermittedNames
 from trioetcd.cli.ctl.output.tables import table
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
-from trioetcd.cli.output_file import output_file
 from trioetcd.net.tls.names import parse_address
+from trioetcd.tools.output_file import output_file
 from trioetcd.util import file_checks
+from trioetcd.util.terminal import escape_line
 
 _CA_DAYS: Final = 3650
 _LEAF_DAYS: Final = 365

@@ -12,10 +12,10 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.member_metrics import read_metrics
-from trioetcd.cli.ctl.output.terminal import escape_line
-from trioetcd.cli.ctl.pages import UNREADABLE
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.client import EtcdError
+from trioetcd.tools.pages import UNREADABLE
+from trioetcd.util.terminal import escape_line
 
 _KEY_BYTES: Final = 512
 _VALUE: Final = bytes(512)

@@ -13,9 +13,9 @@ from trioetcd.cli.check.load import LOAD, LOAD_NAMES, clean_up, refuse_used_pref
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.client import EtcdError
+from trioetcd.util.terminal import escape_line
 
 _SECONDS: Final = 60
 _KEY_BYTES: Final = 256

@@ -12,11 +12,11 @@ from trioetcd.cli.ctl.accounts import CERTIFICATE_ONLY
 from trioetcd.cli.ctl.command import Invocation, connected, open_client, printing, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.keys import key_range
-from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
 from trioetcd.cli.ctl.stdin import read_password
 from trioetcd.cli.file_argument import FileArgument
 from trioetcd.client import FROM_KEY, EtcdError
+from trioetcd.util.terminal import escape_text
 
 _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
 

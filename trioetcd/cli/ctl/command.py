@@ -22,7 +22,6 @@ import trio
 from trioetcd.api.errors import Code
 from trioetcd.cli.ctl.exits import Exit, Refusal
 from trioetcd.cli.ctl.output.display import Display
-from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
 from trioetcd.cli.process.interrupts import raise_if_interrupted, run_interruptibly
 from trioetcd.cli.process.streams import complete_output
@@ -30,6 +29,7 @@ from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Una
 from trioetcd.client.client import open_channel
 from trioetcd.client.errors import FailedPrecondition
 from trioetcd.util.error_groups import first_error
+from trioetcd.util.terminal import escape_text
 
 EXPOSES_LOGIN: Final = "using {0} would send the login without TLS; to allow that, add it to --endpoints"
 _MARGIN_SECONDS: Final = 0.2

@@ -15,13 +15,13 @@ import yaml
 
 from trioetcd.api.go_compat import base64 as go_base64
 from trioetcd.cli.ctl.exits import Exit, Refusal
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.ctl.stdin import blocking_input
 from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.text_files import decode_text
 from trioetcd.config.yaml_nodes import MERGE, NULL, compose_text, is_implicit_null, merge_sources
 from trioetcd.util import gc_tuning as garbage
+from trioetcd.util.terminal import escape_line
 
 FILE_BYTES_MAX: Final = 8 * 2**20
 DEPTH_MAX: Final = 64

@@ -9,10 +9,10 @@ import click
 
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
-from trioetcd.cli.ctl.folders import entry_of
-from trioetcd.cli.ctl.output.terminal import decode_key, escape_line
 from trioetcd.client import EtcdError
+from trioetcd.tools.keys.folders import entry_of
 from trioetcd.tools.keys.lines import bytes_field
+from trioetcd.util.terminal import decode_key, escape_line
 
 _HISTORY_BYTES_MIN: Final = 64 << 10  # above the size of an empty store
 _KEY_OVERHEAD_BYTES: Final = 36  # the revisions, version and lease that are stored with each value

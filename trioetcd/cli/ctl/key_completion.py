@@ -10,10 +10,10 @@ from click.shell_completion import CompletionItem
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import open_client, with_discovered
 from trioetcd.cli.ctl.exits import Refusal
-from trioetcd.cli.ctl.folders import Listing
-from trioetcd.cli.ctl.output.terminal import decode_key
 from trioetcd.cli.ctl.settings import OPTIONS, Settings, take_settings
 from trioetcd.client import Client, EtcdError
+from trioetcd.tools.keys.folders import Listing
+from trioetcd.util.terminal import decode_key
 
 _SECONDS_MAX = 0.7
 _ENTRIES_MAX = 1000

@@ -14,9 +14,9 @@ from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.locked_command import run_locked
 from trioetcd.cli.ctl.seconds import Seconds, WholeSeconds
-from trioetcd.cli.process.stop_requests import open_stop_requests
 from trioetcd.client import LeaseLost, LockTimeout
 from trioetcd.client.blocks import background
+from trioetcd.util.stop_requests import open_stop_requests
 
 _SESSION_TTL_SECONDS = 60
 """The default of etcd's Go client, which etcdctl uses for elections and for a --ttl that is not positive."""

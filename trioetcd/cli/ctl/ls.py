@@ -7,10 +7,10 @@ import click
 
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
-from trioetcd.cli.ctl.folders import Listing
 from trioetcd.cli.ctl.key_completion import complete_key
-from trioetcd.cli.ctl.output.terminal import decode_key, escape_line
+from trioetcd.tools.keys.folders import Listing
 from trioetcd.tools.keys.lines import bytes_field
+from trioetcd.util.terminal import decode_key, escape_line
 
 
 @command("ls", needs="ls takes at most one prefix")

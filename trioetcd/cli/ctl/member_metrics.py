@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from trioetcd.cli.ctl.pages import fetch_page
 from trioetcd.cli.ctl.settings import Settings
+from trioetcd.tools.pages import fetch_page
 
 _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
 _TOTALS: Final = {

@@ -14,11 +14,11 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, open_client, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
-from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import credentials_of, tls_of
 from trioetcd.client import Client, Compacted, EtcdError, NoSpace, PermissionDenied, delete_op, put_op
 from trioetcd.client.batches import write_in_parts
 from trioetcd.client.transport.failures import Meaning, is_final, meaning_of, persist, with_meaning
+from trioetcd.util.terminal import escape_text
 
 _REPORT_SECONDS: Final = 30
 _BATCH_BYTES: Final = 256 << 10  # for the initial copy; well below the 1.5 MiB request limit

@@ -13,13 +13,13 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation, open_client
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
-from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.client import EtcdError, PermissionDenied, Unauthenticated
 from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.client.transport.failures import is_over_limit, persist
 from trioetcd.join.membership import Added, ChangeRefused
 from trioetcd.join.replace import UnknownMember, replace_member
 from trioetcd.net.tls.reasons import TlsFailure
+from trioetcd.util.terminal import escape_text
 
 RESPONSE_SECONDS: Final = 3.0
 """The timeout after which the old member is considered down."""

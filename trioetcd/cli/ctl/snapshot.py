@@ -20,18 +20,18 @@ import trio
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, timeout_reason, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
-from trioetcd.cli.ctl.output.terminal import escape_line, escape_text
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.file_argument import file_path
 from trioetcd.cli.metrics_option import metrics_option
-from trioetcd.cli.output_file import is_stdout, output_file
 from trioetcd.cli.stores import is_url, open_store, recipient_option
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.transport.failures import Meaning, persist, with_meaning
 from trioetcd.config import Url
 from trioetcd.tools.backup.stores import Cipher, Store
 from trioetcd.tools.backup.stores.directory import Directory
+from trioetcd.tools.output_file import is_stdout, output_file
+from trioetcd.util.terminal import escape_line, escape_text
 
 _DIGEST_BYTES: Final = 32
 

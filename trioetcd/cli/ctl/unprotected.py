@@ -9,8 +9,8 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation
-from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.client import EtcdError
+from trioetcd.tools.pages import UNREADABLE, fetch_page
 
 _PATH: Final = "/debug/unprotected"
 _SECONDS_MAX: Final = 5.0

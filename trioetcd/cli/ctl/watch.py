@@ -14,10 +14,10 @@ from trioetcd.cli.ctl.arguments import CtlCommand, Unreadable
 from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.key_completion import complete_key
-from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.stdin import read_line
 from trioetcd.cli.ctl.txn_text import split
 from trioetcd.client import Compacted, EtcdError, RolledBack, prefix_end
+from trioetcd.util.terminal import escape_text
 
 _KEY_VARIABLE: Final = "ETCDCTL_WATCH_KEY"
 _END_VARIABLE: Final = "ETCDCTL_WATCH_RANGE_END"

@@ -13,7 +13,6 @@ from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
-from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.node.startup.ownership import OWN_NAME, owner_of
 from trioetcd.scheduling.slicing import run_to_completion
 from trioetcd.storage.disk.filesystem import OsFileSystem
@@ -24,6 +23,7 @@ from trioetcd.storage.legacy_snapshots import is_former, read_pairs, summarize
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.hash import CompactionHashes
 from trioetcd.util import file_checks
+from trioetcd.util.fatal_signals import exit_on_signals
 
 _SERVER: Final = "etcdserver: "
 

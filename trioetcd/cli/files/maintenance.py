@@ -14,7 +14,6 @@ from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
-from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.cli.process.interrupts import run_interruptibly
 from trioetcd.config import LogConfig
 from trioetcd.config.layout import Layout
@@ -26,6 +25,7 @@ from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.machine import StateMachine
 from trioetcd.util.error_groups import sole_error
+from trioetcd.util.fatal_signals import exit_on_signals
 
 _MINOR: Final = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})", re.ASCII)
 _LOWEST: Final = (3, 5)

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import click
 
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
-from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config.layout import Layout
 from trioetcd.node.startup.inspection import Survivor, most_up_to_date, require_one_history
 from trioetcd.storage.members import Member
 from trioetcd.util import file_checks
+from trioetcd.util.fatal_signals import exit_on_signals
+from trioetcd.util.terminal import escape_line
 
 _PAIRING = "pass --wal-dir once for each data directory, in the same order"
 

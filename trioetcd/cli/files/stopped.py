@@ -8,9 +8,7 @@ from pathlib import Path
 
 import click
 
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.cli.files.errors import explained, in_use
-from trioetcd.cli.process.cleanup import exit_on_signals
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.config.layout import Layout
 from trioetcd.log import make_logger, open_sink
@@ -22,6 +20,8 @@ from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.requests import decode_proposal
 from trioetcd.storage.wal import WalDamage
 from trioetcd.util import file_checks
+from trioetcd.util.fatal_signals import exit_on_signals
+from trioetcd.util.terminal import escape_line
 
 
 def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> StoppedMember:

@@ -20,7 +20,6 @@ from typing import Final
 import click
 
 from trioetcd.cli.member.cluster_files import is_member_file, write_together
-from trioetcd.cli.output_file import output_file
 from trioetcd.config import ConfigError
 from trioetcd.config.flag import Kind
 from trioetcd.config.flags import FLAGS
@@ -29,6 +28,7 @@ from trioetcd.config.sources import Settings, gather, look_up
 from trioetcd.config.values import expanded
 from trioetcd.config.yaml_nodes import replace_scalars
 from trioetcd.storage.disk.durability import make_durable
+from trioetcd.tools.output_file import output_file
 from trioetcd.util import file_checks
 
 _LOCATION: Final = "trioetcd-location"

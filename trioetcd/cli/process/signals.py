@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import trio
 
-from trioetcd.cli.process.stop_requests import open_stop_requests
 from trioetcd.log import Logger
+from trioetcd.util.stop_requests import open_stop_requests
 
 
 async def stop_on_signals(

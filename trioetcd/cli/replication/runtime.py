@@ -10,7 +10,6 @@ from typing import Any
 import click
 import trio
 
-from trioetcd.cli.ctl.output.terminal import escape_text
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.process.signals import stop_on_signals
@@ -22,6 +21,7 @@ from trioetcd.tools.backup.archive import BackupError
 from trioetcd.tools.standby.promotion import PromotionFailed
 from trioetcd.tools.standby.session import NotStandby
 from trioetcd.tools.standby.source import Runtime
+from trioetcd.util.terminal import escape_text
 
 
 class PositiveDuration(Duration):

@@ -6,9 +6,9 @@ import trio
 
 from trioetcd.api.standby import V2Keys
 from trioetcd.cli.ctl.exits import Refusal
-from trioetcd.cli.ctl.pages import UNREADABLE, fetch_page
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client
+from trioetcd.tools.pages import UNREADABLE, fetch_page
 from trioetcd.tools.standby.ancestry import read_any_status
 
 

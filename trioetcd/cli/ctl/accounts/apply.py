@@ -18,12 +18,12 @@ from trioetcd.cli.ctl.accounts.state import Accounts, read_accounts
 from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.documents import quote, read_document
 from trioetcd.cli.ctl.exits import Refusal
-from trioetcd.cli.ctl.output.terminal import escape_line
 from trioetcd.client import Client, EtcdError
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.new_passwords import checked_password, read_password_file
 from trioetcd.storage.auth.records import ROOT_ROLE, ROOT_USER
 from trioetcd.util import file_checks
+from trioetcd.util.terminal import escape_line
 
 
 async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool, updates_passwords: bool) -> None:

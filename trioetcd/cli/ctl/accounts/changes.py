@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.accounts.file_format import range_fields
 from trioetcd.cli.ctl.accounts.state import Access, Keys
-from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.util.terminal import escape_line
 
 _PLAIN: Final = re.compile(r"[\w./@+=-]+")
 

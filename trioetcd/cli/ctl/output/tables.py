@@ -5,7 +5,7 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Final
 
-from trioetcd.cli.ctl.output.terminal import escape_line
+from trioetcd.util.terminal import escape_line
 
 _UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 

@@ -11,10 +11,10 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import Final
 
-from trioetcd.cli.process.cleanup import removed_if_killed
 from trioetcd.storage.disk.filesystem import OsFile, OsFileSystem
 from trioetcd.storage.disk.syscalls import UNSUPPORTED_ERRNOS
 from trioetcd.util import file_checks
+from trioetcd.util.fatal_signals import removed_if_killed
 
 _CREATE: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0)
 
