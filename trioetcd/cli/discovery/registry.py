@@ -12,9 +12,9 @@ from typing import Final
 
 import trio
 
-from trioetcd.cli.client_tls import client_tls
 from trioetcd.client import Client, EtcdError, EventType, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
+from trioetcd.client.transport.tls import UnverifiedTls
 from trioetcd.config import ConfigError, InitialMember, MemberConfig, StartRefused, parse_initial_cluster
 from trioetcd.config.advice import advise
 from trioetcd.config.discovery import KeyDiscovery
@@ -140,8 +140,7 @@ def _members(keys: Keys, size: int, discovery: KeyDiscovery) -> tuple[InitialMem
 
 def _tls(discovery: KeyDiscovery) -> Tls | None:
     """As in etcd, any TLS flag also makes https the default for endpoints without a scheme."""
-    files = (discovery.authorities, discovery.certificate, discovery.key)
-    try:
-        return client_tls(*("" if path is None else str(path) for path in files), skips_verify=not discovery.verifies)
-    except ValueError as error:
-        raise StartRefused(f"discovery: {error}") from error
+    ca, cert, key = discovery.authorities, discovery.certificate, discovery.key
+    if not discovery.verifies:
+        return UnverifiedTls(cert=cert, key=key)
+    return Tls(ca=ca, cert=cert, key=key) if ca or cert else None
