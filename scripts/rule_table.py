@@ -1,11 +1,11 @@
-"""Generates the table of rules in node/identity/DESIGN.md. Run `python -m scripts.rule_table`."""
+"""Generates the table of rules in startup/rules/DESIGN.md. Run `python -m scripts.rule_table`."""
 
 import re
 from pathlib import Path
 
-from trioetcd.node.identity.rules import RULES, Rule
+from trioetcd.startup.rules.rules import RULES, Rule
 
-PAGE = Path(__file__).parents[1] / "trioetcd/node/identity/DESIGN.md"
+PAGE = Path(__file__).parents[1] / "trioetcd/startup/rules/DESIGN.md"
 _HEADER = "| Rule | Scenario | Exact conditions | This member's verdict |\n|---|---|---|---|\n"
 
 

@@ -11,7 +11,7 @@ RUNNERS = {
     "standby": ("tests.tools.standby.simulation", "failover and failback between two simulated clusters"),
     "backup": ("tests.tools.backup.simulation", "a simulated continuous backup and its restores"),
     "starts": ("tests.starts", "every combination of directory states, flags and start orders"),
-    "member-mistakes": ("tests.node.startup.test_random_mistakes", "an operator's mistakes with members"),
+    "member-mistakes": ("tests.startup.test_random_mistakes", "an operator's mistakes with members"),
     "routine-events": ("tests.node.identity.test_routine_events", "long sequences of events that are no mistakes"),
     "stale-names": ("tests.node.identity.test_stale_names", "every pair of clusters after one stale name"),
     "standby-mistakes": ("tests.tools.standby.mistakes", "an operator's mistakes with standbys"),

@@ -20,8 +20,8 @@ from trioetcd.client import EtcdError
 from trioetcd.client.blocks import background
 from trioetcd.client.transport.failures import persist
 from trioetcd.config import StartRefused, parse_url
-from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import null_logger
+from trioetcd.startup.join.member import Cluster, run_joining
 from trioetcd.tools.backup.generation import Archive
 from trioetcd.tools.backup.stores.directory import Directory
 from trioetcd.tools.backup.verification import Verification

@@ -10,13 +10,13 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from tests.cli.discovery.srv_records import config_of
 from tests.harness.servers import lone_member, running
+from tests.startup.discovery.srv_records import config_of
 from trioetcd.api import messages as m
 from trioetcd.cli import main
-from trioetcd.cli.discovery.first_start import discover
 from trioetcd.config.passwords import hide_in_arguments, hide_in_urls
 from trioetcd.log import null_logger
+from trioetcd.startup.discovery.first_start import discover
 from trioetcd.testing.server import MemoryServer
 
 SECRET = "hunter2"

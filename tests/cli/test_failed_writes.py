@@ -16,7 +16,7 @@ from trioetcd.api.errors import Code
 from trioetcd.cli import main
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
-from trioetcd.node.startup.ownership import check_owner
+from trioetcd.startup.files.ownership import check_owner
 from trioetcd.storage.disk.filesystem import OsFileSystem, lock_directory
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.testing.server import MemoryServer

@@ -3,7 +3,7 @@ from pathlib import Path
 import pytest
 
 from tests.disk_errors.members import SETTINGS
-from trioetcd.node.startup.restore import restore
+from trioetcd.startup.restore.restore import restore
 from trioetcd.storage.disk import syscalls
 
 

@@ -241,7 +241,7 @@ def test_a_new_member_does_not_ignore_its_initial_cluster_after_a_failed_listing
 async def test_a_new_member_does_not_skip_its_discovery_after_a_failed_listing(
     root: Path, run_member: AsyncMock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trioetcd.cli.discovery.first_start.discover", AsyncMock())
+    monkeypatch.setattr("trioetcd.startup.discovery.first_start.discover", AsyncMock())
     config = member_config(gather({"data-dir": str(root), "discovery-srv": "example.invalid"}, {}))
     with pytest.raises(StartRefused, match="Input/output error"):
         await run_production_member(config, log=null_logger(), stop=trio.Event(), task_status=trio.TASK_STATUS_IGNORED)

@@ -8,7 +8,7 @@ from click.testing import CliRunner, Result
 
 from tests.disk_errors.members import KEYS, State, serve, write_keys
 from trioetcd.cli import main
-from trioetcd.node.startup.ownership import FORMAT, is_empty
+from trioetcd.startup.files.ownership import FORMAT, is_empty
 from trioetcd.storage.disk.filesystem import OsFileSystem, lock_directory
 
 NOT_ETCDS = "trioetcd-format proxy lock member/id member/db"

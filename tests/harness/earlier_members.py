@@ -48,10 +48,13 @@ _MOVED_AFTER_1_4 = {
     "node.leases.expiry": "node.background.lease_expiry",
     "node.space.removed_files": "node.background.removed_files",
 }
+_MOVED_AFTER_3_0 = {"startup.restore.restore": "node.startup.restore"}
 
 
 def module_of(release, name):
     """Import `trioetcd.NAME` of a release, or of the current code if `release` is None."""
+    if release is not None and release not in releases_since("3.0.0")[1:]:
+        name = _MOVED_AFTER_3_0.get(name, name)
     if release is not None and release not in releases_since("1.4.0")[1:]:
         name = _MOVED_AFTER_1_4.get(name, name)
     return import_module(f"{'trioetcd' if release is None else _package(release)}.{name}")

@@ -11,9 +11,9 @@ import trio
 from tests.harness.earlier_members import config_for, module_of
 from trioetcd.config import InitialMember, StartRefused, Url
 from trioetcd.log import null_logger
-from trioetcd.node.startup.former_data import FormerData, read_open_data
-from trioetcd.node.startup.restored_members import choose_identity
 from trioetcd.raft import LogLost
+from trioetcd.startup.restore.former_data import FormerData, read_open_data
+from trioetcd.startup.restore.restored_members import choose_identity
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import engine_pairs
@@ -81,7 +81,7 @@ def restore_pairs(member, pairs, config, *, bump=0, release=None, is_etcdutl=Fal
 
     A `bump` of None leaves a gap, as the plain command does.
     """
-    module, config = module_of(release, "node.startup.restore"), config_for(release, config)
+    module, config = module_of(release, "startup.restore.restore"), config_for(release, config)
 
     def replay(machine):
         if bump is None:

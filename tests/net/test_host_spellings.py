@@ -30,12 +30,12 @@ from trioetcd.embed import embed
 from trioetcd.log import null_logger
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.net.sockets import connect
+from trioetcd.net.sockets.names import resolve
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.self_signed import make_self_signed
-from trioetcd.node.startup.joining import hosts_to_resolve
 from trioetcd.peer.headers import host_header, read_headers
-from trioetcd.production.names import resolve
 from trioetcd.production.tcp import TcpDialer, TcpNetwork
+from trioetcd.startup.rules.joining import hosts_to_resolve
 from trioetcd.storage.members import Member
 from trioetcd.testing.cluster import MemoryCluster
 

@@ -11,7 +11,7 @@ import trio
 from trioetcd.client import EtcdError
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
-from trioetcd.node.startup.inspection import StoppedMember
+from trioetcd.startup.files.inspection import StoppedMember
 from trioetcd.storage.wal import DiskFailure
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode

@@ -13,8 +13,8 @@ from tests.harness.mistakes import failure_of, try_start
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl import replace_member
 from trioetcd.cli.ctl.settings import Settings
-from trioetcd.join.member import run_joining
 from trioetcd.log import null_logger
+from trioetcd.startup.join.member import run_joining
 
 WITNESS = "written before the remedy"
 """The key whose survival `assert_is_voter` checks, once `write_witness` has written it."""

@@ -15,11 +15,11 @@ from trioetcd.cli.files.restoring import complete_restore
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.config import MemberConfig
 from trioetcd.log import null_logger
-from trioetcd.node.startup.ownership import RESTORING, awaits_restore
+from trioetcd.startup.files.ownership import RESTORING, awaits_restore
+from trioetcd.startup.restore.pending_restore import leave_snapshot
 from trioetcd.storage.disk import syscalls
 from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.mvcc.gaps import SKIPPED_REVISIONS
-from trioetcd.tools.migration.pending_restore import leave_snapshot
 
 _STEPS = {os: ("replace", "rename", "unlink", "rmdir", "mkdir"), syscalls: ("sync_all", "sync_data")}
 

@@ -27,8 +27,8 @@ from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import blocking
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
+from trioetcd.startup.restore.importing import import_source
 from trioetcd.storage.disk.filesystem import OsFileSystem
-from trioetcd.tools.migration.importing import import_source
 
 pytestmark = pytest.mark.process
 
@@ -260,7 +260,7 @@ def test_data_dir_conversion_is_aborted_if_etcd_starts_concurrently(
         import_source(*args, **options)
 
     with ExitStack() as stack, monkeypatch.context() as patch:
-        patch.setattr("trioetcd.tools.migration.in_place.import_source", start_etcd_and_import)
+        patch.setattr("trioetcd.startup.restore.in_place.import_source", start_etcd_and_import)
         with pytest.raises(StartRefused, match="etcd was started"):
             convert_in_place(config, OsFileSystem(), null_logger())
         etcd.wait_ready()

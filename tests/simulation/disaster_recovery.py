@@ -15,12 +15,12 @@ from tests.simulation.state_checks import check_state
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
 from trioetcd.node.environment import Environment
-from trioetcd.node.startup.directory import Recovered
-from trioetcd.node.startup.initial_cluster import initial_members
-from trioetcd.node.startup.restore import restore
+from trioetcd.node.recovered import Recovered
 from trioetcd.raft import decode_conf_change_entry
 from trioetcd.raft.types import NORMAL, Entry
 from trioetcd.scheduling.slicing import UNLIMITED
+from trioetcd.startup.restore.restore import restore
+from trioetcd.startup.rules.initial_cluster import initial_members
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.machine import Committed
 from trioetcd.storage.members import Member

@@ -2,8 +2,8 @@
 
 from contextlib import contextmanager
 
-from trioetcd.node.startup.decision import Refusal, decide
-from trioetcd.node.startup.directory import open_directory
+from trioetcd.startup.files.directory import open_directory
+from trioetcd.startup.rules.decision import Refusal, decide
 
 
 @contextmanager

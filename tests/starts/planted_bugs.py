@@ -4,7 +4,7 @@ from tests.simulation.planted_bugs import Bug
 
 
 def _verdict(name, old, new, when, suite):
-    return Bug(name, "identity/rules", f"Verdict.{old}, when={when}", f"Verdict.{new}, when={when}", suite)
+    return Bug(name, "rules/rules", f"Verdict.{old}, when={when}", f"Verdict.{new}, when={when}", suite)
 
 
 BUGS = [
@@ -21,16 +21,16 @@ BUGS = [
     _verdict("rolled-back-member-serves", "MARK", "CONTINUE", "Fact.QUORUM | Fact.SAME_ORIGIN", "busy"),
     Bug(
         "tie-stops-both-sides",
-        "identity/rules",
+        "rules/rules",
         "when=Fact.QUORUM | Fact.OUTRANKED",
         "when=Fact.QUORUM",
         "apart-quiet",
     ),
-    Bug("force-during-election", "identity/rules", "2 * len(running) > len(voters)", "False", "election"),
+    Bug("force-during-election", "rules/rules", "2 * len(running) > len(voters)", "False", "election"),
     Bug("stale-majority-wins", "identity/standing", "self._furthest <= self.last_index()", "True", "quiet"),
     Bug(
         "empty-founders-not-recognized",
-        "identity/facts",
+        "rules/facts",
         "was_forced_out or _directory_at(member, witness) is not None",
         "was_forced_out",
         "restored",

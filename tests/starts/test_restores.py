@@ -10,7 +10,7 @@ from tests.starts.restores import RESTORES, Listing
 from trioetcd.cli.files.new_member import new_member
 from trioetcd.config import ConfigError, InitialMember, parse_url
 from trioetcd.log import null_logger
-from trioetcd.node.startup.initial_cluster import initial_members
+from trioetcd.startup.rules.initial_cluster import initial_members
 from trioetcd.storage.members import compute_cluster_id
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.simulation import simulate

@@ -32,7 +32,7 @@ class SelfHealing:
         self._timeout_seconds = config.request_timeout_seconds
         if not config.auto_replace:
             return
-        from trioetcd.join.auto_replace import OwnPromotion  # noqa: PLC0415 # it loads the client
+        from trioetcd.startup.join.auto_replace import OwnPromotion  # noqa: PLC0415 # it loads the client
 
         service = ReplacementService(
             config=config,

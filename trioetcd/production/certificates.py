@@ -12,8 +12,8 @@ from trioetcd.log import Logger
 from trioetcd.net.tls.client import TlsClient
 from trioetcd.net.tls.expiry import Expiry
 from trioetcd.net.tls.server import TlsServer
-from trioetcd.node.startup.ownership import CERTIFICATES, check_owner
 from trioetcd.peer.timeouts import PeerTimeouts
+from trioetcd.startup.files.ownership import CERTIFICATES, check_owner
 from trioetcd.storage.disk.filesystem import FileSystem
 
 

@@ -1,6 +1,5 @@
 """Programs that run outside the members. Only `cli` imports them, and a member needs none of them.
 
 `backup/` records a cluster's changes for point-in-time restores, and `standby/` copies them to a second cluster.
-`proxy/` forwards clients' calls. `keys/` puts keys back. All four are clients of a cluster. `migration/` converts the
-files of a stopped etcd member.
+`proxy/` forwards clients' calls. `keys/` puts keys back. All four are clients of a cluster.
 """

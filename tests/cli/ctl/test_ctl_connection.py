@@ -10,9 +10,9 @@ from click.testing import CliRunner, Result
 
 from trioetcd.api import messages as m
 from trioetcd.cli import main
-from trioetcd.cli.discovery import endpoints
-from trioetcd.cli.discovery.srv import Record
 from trioetcd.config.url import parse_url
+from trioetcd.startup.discovery import endpoints
+from trioetcd.startup.discovery.srv import Record
 from trioetcd.testing.server import MemoryServer
 
 

@@ -34,8 +34,8 @@ from trioetcd.client import Client, ProtocolError, Tls
 from trioetcd.client.errors import error_of
 from trioetcd.client.transport.channel import Channel
 from trioetcd.config import InitialMember, StartRefused, parse_url
-from trioetcd.join.membership import ChangeRefused, add_learner
-from trioetcd.join.replace import replace_member as replace_with
+from trioetcd.startup.join.membership import ChangeRefused, add_learner
+from trioetcd.startup.join.replace import replace_member as replace_with
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
 

@@ -18,8 +18,8 @@ from tests.cli.files.damaged_data import KEYS, data, flip, lagging, segments, wr
 from tests.harness.tiers import Unavailable, require
 from trioetcd.cli import main
 from trioetcd.log import null_logger
-from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState
+from trioetcd.startup.files.inspection import StoppedMember
 from trioetcd.storage.disk.filesystem import DirectoryInUse, OsFileSystem, ReadOnlyFileSystem, UnsyncedFileSystem
 from trioetcd.storage.wal import WalSnapshot, WriteAheadLog
 from trioetcd.storage.wal.salvage import SalvagedLog

@@ -15,7 +15,7 @@ from trioetcd.api.proto_codec import encode
 from trioetcd.cli import main
 from trioetcd.cli.ctl.output.tables import human_bytes
 from trioetcd.cli.files.waiting import when_free
-from trioetcd.node.startup.ownership import FORMAT, OWNER_FILE
+from trioetcd.startup.files.ownership import FORMAT, OWNER_FILE
 from trioetcd.storage.disk.filesystem import DirectoryInUse, lock_directory
 from trioetcd.storage.engine import LevelEngine, MemoryEngine
 from trioetcd.storage.engine.transfer import write_engine

@@ -24,8 +24,8 @@ from trioetcd.config import StartRefused
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
 from trioetcd.log import null_logger
-from trioetcd.node.startup import inspection
-from trioetcd.node.startup.inspection import StoppedMember
+from trioetcd.startup.files import inspection
+from trioetcd.startup.files.inspection import StoppedMember
 from trioetcd.storage.engine import MemoryEngine, binding
 from trioetcd.storage.engine.transfer import EngineReceiver, write_engine
 from trioetcd.storage.schema import POSITION

@@ -10,10 +10,10 @@ import pytest
 from trioetcd.cli.member.serve import serve_member
 from trioetcd.config import ConfigError, StartRefused
 from trioetcd.node.identity.statement import Statement
-from trioetcd.node.startup.decision import Directory, decide
-from trioetcd.node.startup.directory import unusable_directory
-from trioetcd.node.startup.joining import removed
 from trioetcd.raft import LogLost
+from trioetcd.startup.files.directory import unusable_directory
+from trioetcd.startup.rules.decision import Directory, decide
+from trioetcd.startup.rules.joining import removed
 from trioetcd.storage.disk.filesystem import DiskFailure, FilesLost
 from trioetcd.storage.engine import EngineDamage
 from trioetcd.storage.members import Member

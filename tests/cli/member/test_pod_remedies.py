@@ -12,8 +12,8 @@ from trioetcd.cli.member.pod_remedies import adapt_to_pod
 from trioetcd.config import how_to_replace
 from trioetcd.config.build import member_config
 from trioetcd.config.sources import gather
-from trioetcd.node.startup.joining import lost, removed
-from trioetcd.node.startup.marks import explain_stop
+from trioetcd.startup.rules.joining import lost, removed
+from trioetcd.startup.rules.marks import explain_stop
 from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.storage.members import Member
 

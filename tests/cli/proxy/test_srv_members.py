@@ -8,10 +8,10 @@ import pytest
 import trio
 import trustme
 
-from tests.cli.discovery.srv_records import DOMAIN, nameserver, system_dns
 from tests.harness.servers import free_ports
 from tests.net.sockets.name_server import NameServer
 from tests.net.tls.authority import Authority
+from tests.startup.discovery.srv_records import DOMAIN, nameserver, system_dns
 from trioetcd.cli.proxy import gateway, grpc_proxy
 from trioetcd.cli.proxy.members import leads_to_listener
 from trioetcd.config import Url

@@ -12,7 +12,7 @@ from tests.harness.mistakes import copy_disk, kill_all, restore_member, save_sna
 from tests.node.auth.founders import as_root, with_password
 from tests.node.identity import twins
 from tests.node.remedies import error_of, peer_url, write_witness
-from tests.node.startup.observing import follower_of, write
+from tests.startup.observing import follower_of, write
 from trioetcd.api import messages as m
 from trioetcd.config.auto_compaction import PeriodicCompaction
 from trioetcd.peer.calls.replacement import ReplacementClient

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from tests.harness.mistakes import configure
-from tests.node.startup.observing import Logs
+from tests.startup.observing import Logs
 from trioetcd.cli.member.config_listing import write_configuration
 from trioetcd.config import StartRefused
 from trioetcd.config.build import member_config

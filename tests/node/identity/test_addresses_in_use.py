@@ -13,7 +13,7 @@ from tests.harness.mistakes import (
     start_together,
 )
 from tests.node.remedies import error_of, write_witness
-from tests.node.startup.observing import is_serving, write
+from tests.startup.observing import is_serving, write
 from trioetcd.api import messages as m
 from trioetcd.config import Url
 from trioetcd.testing.cluster import MemoryCluster

@@ -8,7 +8,7 @@ import trio
 from tests.harness.mistakes import copy_disk, failure_of, set_disk, start_together
 from tests.node.identity.twins import MARK_FILE, is_marked, stale_name
 from tests.node.remedies import assert_is_voter, peer_url, write_witness
-from tests.node.startup.observing import Logs, follower_of, write
+from tests.startup.observing import Logs, follower_of, write
 from trioetcd.testing.cluster import MemoryCluster
 
 MISSING = "The log is missing acknowledged entries"

@@ -6,7 +6,7 @@ import trio
 from tests.harness.mistakes import configure, failure_of, listing, restore_member, save_snapshot, start_together
 from tests.node.identity.twins import foreign_peers, stale_name
 from tests.node.remedies import peer_url, write_witness
-from tests.node.startup.observing import Logs, follower_of, write
+from tests.startup.observing import Logs, follower_of, write
 from trioetcd.api import messages as m
 from trioetcd.node.identity.foreign_peers import FOUND
 from trioetcd.testing.cluster import MemoryCluster

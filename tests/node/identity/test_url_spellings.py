@@ -6,7 +6,7 @@ import trio
 from tests.harness.mistakes import configure, failure_of, kill_all, listing, start_together
 from tests.node.identity.names import name_server
 from tests.node.remedies import assert_is_voter, write_witness
-from tests.node.startup.observing import is_serving
+from tests.startup.observing import is_serving
 from trioetcd.api import messages as m
 from trioetcd.config import parse_url
 from trioetcd.config.member import DEFAULT_PEER_URL

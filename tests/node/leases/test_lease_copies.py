@@ -20,7 +20,7 @@ from trioetcd.cli.ctl.key_reports import Tally
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import Client
 from trioetcd.embed import embed
-from trioetcd.node.startup import stale_checkpoints
+from trioetcd.startup.files import stale_checkpoints
 from trioetcd.storage.engine.transfer import write_engine
 from trioetcd.storage.etcd_files import state_writer
 from trioetcd.storage.etcd_files.raft_messages import StoredLease

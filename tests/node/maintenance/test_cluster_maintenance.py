@@ -14,7 +14,7 @@ from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.client import EtcdError
 from trioetcd.log import null_logger
 from trioetcd.node.calls import ANYONE
-from trioetcd.node.startup.restore import restore
+from trioetcd.startup.restore.restore import restore
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import engine_pairs

@@ -18,10 +18,10 @@ from tests.storage.applying import do
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.node.reconfig.changes import Reconfiguration
 from trioetcd.node.reconfig.check import HEALTH_SECONDS, ReconfigCheck
-from trioetcd.node.startup.log_end import read_log_end
 from trioetcd.raft import encode_conf_change
 from trioetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState
 from trioetcd.scheduling.waiters import Signal
+from trioetcd.startup.files.log_end import read_log_end
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.internal_ops import LearnerLimitSet, MemberAttributes
 from trioetcd.storage.machine import StateMachine

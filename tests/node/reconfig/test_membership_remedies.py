@@ -19,7 +19,7 @@ from tests.node.remedies import (
     run_replace,
     write_witness,
 )
-from tests.node.startup.observing import Logs, follower_of, write
+from tests.startup.observing import Logs, follower_of, write
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.config import InitialMember, StartRefused

@@ -8,9 +8,9 @@ from tests.harness.mistakes import failure_of, try_start
 from tests.harness.releases import PREVIOUS
 from tests.node.identity.twins import configure, is_marked, stale_name, start_together
 from tests.node.remedies import assert_is_voter, error_of, peer_url, write_witness
-from tests.node.startup.observing import Logs, follower_of, is_serving, write
 from tests.starts.cases import Past
 from tests.starts.pasts import live_through
+from tests.startup.observing import Logs, follower_of, is_serving, write
 from trioetcd.api import messages as m
 from trioetcd.peer.calls.requests import send
 from trioetcd.peer.identity.meetings import MEETING_PATH, NOT_MET

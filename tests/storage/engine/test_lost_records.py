@@ -17,8 +17,8 @@ from trioetcd.client import EtcdError
 from trioetcd.client.transport.channel import ClientClosed
 from trioetcd.config import StartRefused
 from trioetcd.log import null_logger
-from trioetcd.node.startup.inspection import StoppedMember
 from trioetcd.scheduling.slicing import run_to_completion
+from trioetcd.startup.files.inspection import StoppedMember
 from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine import EngineDamage, LevelEngine
 from trioetcd.storage.engine.binding import plyvel

@@ -61,7 +61,7 @@ def _mappings() -> dict[str, str]:
 
 
 def recover(folder: LevelEngineFolder, snapshot: int, *, is_created: bool) -> Engine:
-    """Open the engine like `node/startup/bootstrap.py`."""
+    """Open the engine like `startup/files/bootstrap.py`."""
     if folder.has_received(snapshot):
         folder.swap_in(snapshot)
     return folder.open(create=not is_created)

@@ -57,7 +57,7 @@ class State(NamedTuple):
 
 
 def recover(fs: MemoryFileSystem) -> tuple[WriteAheadLog, SnapshotFiles, State]:
-    """Open the files like `node/startup/bootstrap.py`."""
+    """Open the files like `startup/files/bootstrap.py`."""
     files = SnapshotFiles(fs=fs, directory=SNAPSHOTS)
     found = files.load_newest(read_markers(fs, WAL)) or SnapshotMetadata()
     start = WalSnapshot(found.index, found.term, found.conf_state)

@@ -17,7 +17,7 @@ from trioetcd.client import Client, EtcdError, delete_op, put_op
 from trioetcd.client.blocks import background
 from trioetcd.client.errors import Unimplemented
 from trioetcd.log import null_logger
-from trioetcd.node.startup.restore import restore
+from trioetcd.startup.restore.restore import restore
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.storage.etcd_files.state import engine_pairs

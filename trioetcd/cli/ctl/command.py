@@ -115,10 +115,10 @@ async def open_client(settings: Settings, endpoints: Sequence[str], *, retries: 
 
 async def with_discovered(settings: Settings) -> Settings:
     """Replace the endpoints with those in SRV records. Certificates are verified later, when the client connects."""
-    from trioetcd.cli.discovery import endpoints as discovery  # noqa: PLC0415 # rarely needed
     from trioetcd.config import StartRefused  # noqa: PLC0415
     from trioetcd.config.discovery import SrvDiscovery  # noqa: PLC0415
     from trioetcd.log import null_logger  # noqa: PLC0415
+    from trioetcd.startup.discovery import endpoints as discovery  # noqa: PLC0415 # rarely needed
 
     assert settings.srv is not None
     try:

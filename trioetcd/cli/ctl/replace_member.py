@@ -1,4 +1,4 @@
-"""Implements `trioetcd member replace`. The algorithm is in `join/replace.py`."""
+"""Implements `trioetcd member replace`. The algorithm is in `startup/join/replace.py`."""
 
 import re
 import shlex
@@ -16,9 +16,9 @@ from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.client import EtcdError, PermissionDenied, Unauthenticated
 from trioetcd.client.transport.auth_session import STALE_TOKEN
 from trioetcd.client.transport.failures import is_over_limit, persist
-from trioetcd.join.membership import Added, ChangeRefused
-from trioetcd.join.replace import UnknownMember, replace_member
 from trioetcd.net.tls.reasons import TlsFailure
+from trioetcd.startup.join.membership import Added, ChangeRefused
+from trioetcd.startup.join.replace import UnknownMember, replace_member
 from trioetcd.util.terminal import escape_text
 
 RESPONSE_SECONDS: Final = 3.0

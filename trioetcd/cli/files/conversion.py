@@ -7,8 +7,8 @@ from trioetcd.cli.files.etcd_files import progress_bar
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.config.advice import advise
 from trioetcd.log import Logger
+from trioetcd.startup.restore.in_place import convert
 from trioetcd.storage.disk.filesystem import FileSystem
-from trioetcd.tools.migration.in_place import convert
 
 
 def convert_in_place(config: MemberConfig, filesystem: FileSystem, log: Logger) -> None:

@@ -13,8 +13,8 @@ from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.output import Row, show
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.cli.files.waiting import when_free
-from trioetcd.node.startup.ownership import OWN_NAME, owner_of
 from trioetcd.scheduling.slicing import run_to_completion
+from trioetcd.startup.files.ownership import OWN_NAME, owner_of
 from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.read_only import ReadOnlyEngine
 from trioetcd.storage.etcd_files.source import open_source

@@ -20,7 +20,7 @@ from trioetcd.config.layout import Layout
 from trioetcd.config.version import API_VERSION
 from trioetcd.log import make_logger, open_sink
 from trioetcd.node.space.offline import defragment_stopped
-from trioetcd.node.startup.inspection import StoppedMember
+from trioetcd.startup.files.inspection import StoppedMember
 from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.storage.machine import StateMachine

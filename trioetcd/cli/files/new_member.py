@@ -13,8 +13,8 @@ from trioetcd.config.build import member_config
 from trioetcd.config.image import is_in_image
 from trioetcd.config.sources import gather
 from trioetcd.log import Logger
-from trioetcd.node.startup.initial_cluster import check_initial_cluster
-from trioetcd.production.names import resolve
+from trioetcd.net.sockets.names import resolve
+from trioetcd.startup.rules.initial_cluster import check_initial_cluster
 
 
 def new_member(flags: Mapping[str, str], log: Logger) -> MemberConfig:

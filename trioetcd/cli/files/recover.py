@@ -11,7 +11,7 @@ import click
 from trioetcd.cli.files.errors import explained
 from trioetcd.cli.files.stopped import stopped_member, suggesting_salvage
 from trioetcd.config.layout import Layout
-from trioetcd.node.startup.inspection import Survivor, most_up_to_date, require_one_history
+from trioetcd.startup.files.inspection import Survivor, most_up_to_date, require_one_history
 from trioetcd.storage.members import Member
 from trioetcd.util import file_checks
 from trioetcd.util.fatal_signals import exit_on_signals

@@ -7,9 +7,9 @@ from trioetcd.cli.files.etcd_files import progress_bar
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.config.advice import advise
 from trioetcd.log import Logger
-from trioetcd.node.startup.ownership import PENDING, how_to_cancel_restore
+from trioetcd.startup.files.ownership import PENDING, how_to_cancel_restore
+from trioetcd.startup.restore.pending_restore import restore_pending
 from trioetcd.storage.disk.filesystem import FileSystem
-from trioetcd.tools.migration.pending_restore import restore_pending
 
 
 def complete_restore(config: MemberConfig, filesystem: FileSystem, log: Logger) -> None:

@@ -18,7 +18,7 @@ from trioetcd.config.passwords import hide_in_value
 from trioetcd.config.root_password import FLAG as ROOT_PASSWORD_FLAG
 from trioetcd.config.root_password import explain_ignored
 from trioetcd.config.sources import Settings
-from trioetcd.production.first_start import has_log
+from trioetcd.startup.files.first_start import has_log
 
 _PLAIN: Final = re.compile(r"(?!(null|Null|NULL)$)[A-Za-z0-9/._][A-Za-z0-9/._:=+-]*(?<!:)")
 """Matches values that need no quotes in YAML."""

@@ -13,9 +13,9 @@ from trioetcd.cli.ctl.settings import credentials_of, tls_of
 from trioetcd.cli.member.serve import run_production_member, serve_production
 from trioetcd.client import Tls
 from trioetcd.config import MemberConfig
-from trioetcd.join.member import Cluster, run_joining
 from trioetcd.log import Logger
-from trioetcd.production.first_start import has_log
+from trioetcd.startup.files.first_start import has_log
+from trioetcd.startup.join.member import Cluster, run_joining
 
 _LOGIN_HINT: Final = "use --user NAME:PASSWORD, or the --cacert, --cert and --key of a user with the root role"
 

@@ -88,7 +88,7 @@ def _address(text: str, option: str) -> Endpoint:
 
 
 async def _discovered(options: GatewayOptions, listen: Endpoint, *, log: Logger) -> tuple[Sequence[Endpoint], Dial]:
-    from trioetcd.cli.discovery.endpoints import Verifier, discover_endpoints  # noqa: PLC0415 # rarely needed
+    from trioetcd.startup.discovery.endpoints import Verifier, discover_endpoints  # noqa: PLC0415 # rarely needed
 
     authorities = NamedFile("--trusted-ca-file", Path(options.trusted_ca_file)) if options.trusted_ca_file else None
     records = await discover_endpoints(

@@ -195,7 +195,7 @@ def _metrics_urls(text: str, *, has_tls: bool) -> Sequence[Url]:
 async def _endpoints(options: Mapping[str, Any], listen: tuple[str, int], log: Logger) -> Sequence[str]:
     if not options["discovery_srv"]:
         return listed_endpoints(options["endpoints"])
-    from trioetcd.cli.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
+    from trioetcd.startup.discovery.endpoints import discover_endpoints  # noqa: PLC0415 # rarely needed
 
     records = await discover_endpoints(
         SrvDiscovery(options["discovery_srv"], options["discovery_srv_name"]),

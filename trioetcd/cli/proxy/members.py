@@ -7,8 +7,8 @@ from typing import Final
 import trio
 
 from trioetcd.config import ConfigError, Url
+from trioetcd.net.sockets.names import is_of_this_host
 from trioetcd.net.sockets.resolver import addresses_of
-from trioetcd.production.names import is_of_this_host
 
 _LOOKUP_SECONDS: Final = 5.0
 

@@ -1,4 +1,4 @@
-"""Reports another history with a quorum at a listed peer URL, whatever `rules.py` has made of it. This stops nobody.
+"""Reports another history with a quorum at a listed peer URL, whatever the rules have made of it. This stops nobody.
 
     gauge and log       The other cluster had a quorum when this member last dialed the URL.
     `endpoint status`   The two have also met, and both have kept their quorums, for `SPLIT_SECONDS`.

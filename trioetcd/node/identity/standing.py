@@ -5,7 +5,8 @@ break both assumptions, and Raft then diverges silently. Members therefore excha
 and every few seconds afterward:
 
 - A peer is refused if its claim contradicts this member's (`storage/identity/claims.py`), or if either member is on
-  another directory than the other has recorded. It becomes a suspect, and `survey.py` finds out which one must stop.
+  another directory than the other has recorded. It becomes a suspect, and `startup/rules/survey.py` finds out which
+  one must stop.
 - A member stops if a peer witnessed an entry in its log that is now missing. It has also forgotten its votes. This
   needs no meeting, or a stale name would let it vote again.
 - A member does not count votes while a peer has applied an entry that its own log lacks. Raft rules out such a win,
@@ -15,14 +16,13 @@ Peers keep what they witnessed in memory, so a rollback goes unnoticed if all of
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
 from trioetcd.log import Logger
 from trioetcd.node.identity.conflicts import Conflicts, how_to_resolve
 from trioetcd.node.identity.foreign_peers import ForeignPeers
-from trioetcd.node.identity.rules import Stop
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
 from trioetcd.raft import LogLost, RawNode
@@ -41,6 +41,16 @@ PEER_MISPLACED: Final = "the peer runs on another data directory than the one th
 OWN_MISPLACED: Final = "the peer has recorded another data directory for this member"
 
 _VOTES: Final = frozenset({MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
+
+
+class Stop(NamedTuple):
+    """This member must stop. If the reason `is_proven`, it is stored."""
+
+    reason: str
+    is_proven: bool
+    has_lost_directory: bool = False
+    is_listed: bool = True
+    """Whether the other side lists this member, which decides how it can rejoin."""
 
 
 class MustStop(Exception):

@@ -1,4 +1,4 @@
-"""Serves a peer that has lost its data and replaces its former self (`--auto-replace`, see `join/auto_replace.py`).
+"""Serves a peer that has lost its data and replaces its former self (`startup/join/auto_replace.py`).
 
 The peer has no credentials, so it gets a narrow form of the Cluster service. It can remove only the member at its own
 peer URL, and only while that member is down and the others have a quorum. It can add only the successor that such a

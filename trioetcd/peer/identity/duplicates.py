@@ -16,8 +16,8 @@ from trioetcd.config.url import is_peer_url
 from trioetcd.log import Logger
 from trioetcd.net.sockets import step_timeout
 from trioetcd.node.environment import Dialer
+from trioetcd.node.identity.own_record import check_name, check_peer_urls
 from trioetcd.node.identity.statement import Statement
-from trioetcd.node.startup.own_record import check_name, check_peer_urls
 from trioetcd.peer.calls.requests import get
 from trioetcd.peer.errors import NETWORK_ERRORS
 from trioetcd.peer.headers import PeerIdentity
