@@ -6,7 +6,7 @@ from typing import Any
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trioetcd.frontend.http.limited import LimitedHandler
+from trioetcd.frontend.http.routes import LimitedHandler
 
 
 class Slow:

@@ -6,8 +6,8 @@ import pytest
 
 from tests.net.http11.readers import body_of, make_reader, read
 from trioetcd.net.http11 import BadRequest, HeaderCache, Request
-from trioetcd.net.http11.h11_parser import parse_head
 from trioetcd.net.http11.header_cache import HEADS_MAX
+from trioetcd.net.http11.request_reader import parse_head
 
 
 def post(body: bytes, *, path: str = "/v3/kv/put", fields: str = "") -> bytes:

@@ -24,8 +24,8 @@ from tests.tools.standby.rig import (
 )
 from tests.tools.standby.steps import wait_resynced
 from trioetcd.client.blocks import background
+from trioetcd.node.service.standby import ResyncCheck
 from trioetcd.node.space.disk_monitor import DATABASE_RESERVE_BYTES
-from trioetcd.node.standby.readiness import ResyncCheck
 from trioetcd.storage.engine.transfer import write_pairs
 from trioetcd.storage.mvcc.revision import first_record_of
 from trioetcd.storage.wal.segment import SEGMENT_BYTES

@@ -1,1 +1,1 @@
-"""The work of a standby's members during a resync: checking that they are ready, and installing the snapshot."""
+"""The work of a standby's members during a resync: installing the snapshot."""
