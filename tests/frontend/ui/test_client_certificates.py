@@ -175,7 +175,6 @@ async def test_the_dashboard_has_the_permissions_of_the_certificates_user(
     async with browsing(chromium(), tmp_path, identity(certs, "app")) as page:
         await page.look()
         await page.open(f"{secured.client_url}/ui/#/keys")
-        await page.click("[...document.querySelectorAll('.problem .link')].find(one => one.textContent === 'app/')")
         await page.click("[...document.querySelectorAll('.keys a')].find(a => a.textContent.startsWith('app/name'))")
         await page.wait("document.querySelector('#value').value === 'first'")
         assert await page.value("document.querySelector('#logout').textContent") == "app (certificate)"

@@ -232,7 +232,7 @@ async def test_saved_is_shown_only_while_it_is_true(server: Server, visit) -> No
 
         await page.value(f"{VALUE}.value = 'x'.repeat(1_600_000); {VALUE}.dispatchEvent(new Event('input'))")
         await page.click(SAVE)
-        await says(page, "Not saved: etcdserver: request is too large")
+        await says(page, "Not saved: the key and its value exceed the member's --max-request-bytes")
     assert stored(server, "true") == "fourth"
 
 

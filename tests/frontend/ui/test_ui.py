@@ -354,7 +354,8 @@ async def test_a_user_sees_nothing_that_the_previous_user_had_open(secured: list
         await page.wait("document.querySelector('#value').value === 'hidden'")
         await page.click("document.querySelector('#logout')")
         await log_in(page, "ann", "a")
-        await page.wait("document.querySelector('.problem:not([hidden])')")
+        await page.value("location.hash = '#/keys?key=secret'")
+        await page.wait("document.querySelector('.status').textContent.includes('do not have permission')")
         assert "hidden" not in await page.value("document.querySelector('#value').value + document.body.innerText")
 
 
@@ -385,10 +386,9 @@ async def test_a_user_can_log_in_and_cannot_edit_read_only_keys(cluster: list[Se
         await page.press("Tab")
         await page.write("wrong")
         await page.press("Enter")
-        await page.wait("document.querySelector('.failure').textContent.includes('authentication failed')")
+        await page.wait("document.querySelector('.failure').textContent.includes('password is wrong')")
         await page.write("a")
         await page.press("Enter")
-        await page.click("[...document.querySelectorAll('.problem .link')].find(one => one.textContent === 'app/')")
         await page.click("[...document.querySelectorAll('.keys a')].find(a => a.textContent.startsWith('app/name'))")
         await page.wait("document.querySelector('#value').value === 'shop'")
         assert await page.value("document.querySelector('#value').readOnly")

@@ -1,19 +1,25 @@
 // The application shell: routing, cluster status, login and theme.
+//
+// Everything that a user has read is held by the views of their session. They are discarded when the session ends, so a
+// late response can only reach elements that are no longer in the page.
 
 import { parseAddress } from "./address.js";
 import { ApiError, hasToken, isDenied, login, logout, ownMember } from "./api.js";
 import { ClientsView } from "./clients.js";
 import { ClusterView, certificateNotice, lostQuorum, quorumNotice, standbyNotice, summary } from "./cluster.js";
 import { duration, h, setText } from "./dom.js";
+import { explanationOf, whySessionEnded } from "./errors.js";
 import { KeysView } from "./keys.js";
 import { LeasesView } from "./leases.js";
 import { poll } from "./poll.js";
 import { TasksView } from "./tasks.js";
 
 const find = (id) => document.getElementById(id);
-const views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
 const NO_VIEW = { title: "Not found", element: h("p", { class: "panel" }, "There is no view at this address. Choose one above.") };
 const main = find("main");
+let views = null; // those of the current session, if there is one
+let user; // the session's user according to its overviews, which is "" without authentication
+let suspended = null; // { user, editors, address } of the last session, until the next user is known
 let showing = null; // an AbortController for the current view's requests
 let polling = null; // an AbortController for the overview's requests
 let updatedAt = null; // when the last overview arrived
@@ -37,13 +43,13 @@ const CERTIFICATE_HINT = " A client certificate logs you in if it names an exist
 function show() {
   const [path, query] = parseAddress(location.hash);
   const name = path || "cluster";
-  const view = Object.hasOwn(views, name) ? views[name] : NO_VIEW;
   for (const link of document.querySelectorAll("nav a")) {
     if (link.hash === `#/${name}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  document.title = `${view.title} – trioetcd`;
-  if (isAsking) return;
+  const view = views && (Object.hasOwn(views, name) ? views[name] : NO_VIEW);
+  document.title = view ? `${view.title} – trioetcd` : "trioetcd";
+  if (!view) return;
   if (main.firstElementChild === view.element && showing && !showing.signal.aborted) {
     view.navigate?.(query);
     return;
@@ -53,7 +59,7 @@ function show() {
   showing = new AbortController();
   const { signal } = showing;
   view.show?.(query, signal)?.catch((error) => {
-    if (!signal.aborted && !(error instanceof ApiError && error.needsLogin)) notice("view", "bad", error.message);
+    if (!signal.aborted && !(error instanceof ApiError && error.needsLogin)) notice("view", "bad", `This view has stopped: ${explanationOf(error)}`);
   });
   notice("view", null);
 }
@@ -81,7 +87,7 @@ function setState(kind, text) {
 }
 
 function onFailure(error) {
-  if (isDenied(error)) askToLogIn(); // the user of the token or the certificate does not exist
+  if (isDenied(error)) onRejected(error); // the user of the token or the certificate does not exist
   if (error.needsLogin || isDenied(error)) {
     if (isAsking) setState("", "Not logged in");
     return;
@@ -89,14 +95,20 @@ function onFailure(error) {
   setState("bad", error.isRefusal ? "This member refuses the request" : "This member is not responding");
   if (isAsking) return;
   main.classList.add("stale");
-  views.cluster.interrupt();
+  views?.cluster.interrupt();
   const age = updatedAt ? `Showing the last known state, from ${duration((Date.now() - updatedAt) / 1000)} ago` : "Nothing is known yet";
-  notice("gone", "warn", `${age}: ${error.message}.${elsewhere.length ? " Try the dashboard on another member:" : ""}`, elsewhere);
+  notice("gone", "warn", `${age}: ${explanationOf(error).replace(/\.?$/, ".")}${elsewhere.length ? " Try the dashboard on another member:" : ""}`, elsewhere);
 }
 
 function onOverview(cluster, error) {
   if (error) return onFailure(error);
   if (isAsking) return cluster.auth ? setState("", "Not logged in") : begin(); // authentication may have been disabled
+  if (user !== undefined && user !== cluster.user) {
+    endSession();
+    return begin();
+  }
+  user = cluster.user;
+  if (!views) startSession(cluster);
   updatedAt = Date.now();
   main.classList.remove("stale");
   main.classList.toggle("no-quorum", Boolean(lostQuorum(cluster)));
@@ -119,59 +131,95 @@ function onOverview(cluster, error) {
   views.keys.update(cluster);
 }
 
-function begin() {
-  isAsking = false;
-  setState("", "Connecting…");
+/** The user who may continue a session's edits. Root can read everything that an anonymous user could. */
+const heirOf = (session) => session.user || "root";
+
+const viewAddress = () => location.hash.split("?")[0] || "#/"; // without the names of keys
+
+/** Create the views. Only the same user gets back a suspended session, unless there is no authentication to hide anything. */
+function startSession(cluster) {
+  views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
+  if (suspended && (!cluster.auth || cluster.user === heirOf(suspended))) {
+    views.keys.pane.adopt(suspended.editors);
+    if (suspended.address.split("?")[0] === location.hash) history.replaceState(null, "", suspended.address);
+  } else if (suspended?.address === location.hash) {
+    history.replaceState(null, "", viewAddress());
+  }
+  suspended = null;
   show();
+}
+
+/** Stop the session's requests, and remove all that it displayed. */
+function endSession() {
+  showing?.abort();
+  polling?.abort();
+  if (user !== undefined) {
+    views.keys.pane.leave();
+    suspended = { user, editors: views.keys.pane.unfinished, address: location.hash };
+  }
+  [views, user, updatedAt, elsewhere] = [null, undefined, null, []];
+  main.replaceChildren();
+  main.className = "";
+  for (const id of notices.keys()) notice(id, null);
+  find("logout").hidden = true;
+  setText(find("logout"), "Log out");
+  setState("", "Connecting…");
+}
+
+function startPolling() {
   polling?.abort();
   polling = new AbortController();
   poll(onOverview, polling.signal);
 }
 
+/** After another session, the views wait for the first overview, which names the user. */
+function begin() {
+  isAsking = false;
+  main.replaceChildren();
+  setState("", "Connecting…");
+  if (!suspended) startSession();
+  startPolling();
+}
+
 function whyLoginFailed(error) {
   if (/not supported for learner/.test(error.message)) return LEARNER;
   if (/no leader|leader changed|request timed out|deadline exceeded/.test(error.message)) {
-    return `A login needs a quorum, and this member could not reach one (${error.message}). Start or reconnect the members that are down.`;
+    return "A login needs a quorum, and this member could not reach one. Start or reconnect the members that are down.";
   }
-  return error.code === undefined ? `Could not log in: ${error.message}` : error.message;
+  return `Could not log in: ${explanationOf(error)}`;
 }
 
-function askToLogIn() {
+const onRejected = (error) => askToLogIn(whySessionEnded(error, { hadToken: hasToken(), wasAnonymous: user === "" }));
+
+function askToLogIn(reason) {
   if (isAsking) return;
   isAsking = true;
   logout();
-  showing?.abort();
-  main.classList.remove("stale");
-  for (const id of notices.keys()) notice(id, null);
-  const previous = views.keys.cluster?.user;
-  find("logout").hidden = true;
+  endSession();
+  if (suspended?.address === location.hash) history.replaceState(null, "", viewAddress());
+  startPolling();
   const name = h("input", { id: "user", autocomplete: "username", required: true });
   const password = h("input", { id: "password", type: "password", autocomplete: "current-password", required: true });
   const failure = h("p", { class: "failure", role: "alert" });
   const submit = h("button", { class: "main" }, "Log in");
   const form = h("form", { class: "login panel", onsubmit: async (event) => {
     event.preventDefault();
-    const user = name.value;
     setText(failure, "");
     setText(submit, "Logging in…");
     submit.disabled = true;
     try {
-      await login(user, password.value);
+      await login(name.value, password.value);
     } catch (error) {
       setText(failure, whyLoginFailed(error));
       setText(submit, "Log in");
       submit.disabled = false;
       return;
     }
-    if (previous && previous !== user) {
-      views.keys.pane.editors.clear();
-      location.reload(); // the views still hold what the previous user could read
-    } else {
-      begin();
-    }
+    if (form.isConnected) begin();
   } },
-  h("h2", {}, "Log in"), h("p", {}, "Authentication is required.", location.protocol === "https:" ? CERTIFICATE_HINT : ""),
-  previous && views.keys.pane.unfinished.length ? h("p", {}, `Your unsaved edits are kept only if you log in as ${previous}.`) : null,
+  h("h2", {}, "Log in"), reason ? h("p", { role: "status" }, reason) : null,
+  h("p", {}, "Authentication is required.", location.protocol === "https:" ? CERTIFICATE_HINT : ""),
+  suspended?.editors.length ? h("p", {}, `Your unsaved edits are kept only if you log in as ${heirOf(suspended)}.`) : null,
   h("div", { class: "field" }, h("label", { for: "user" }, "User"), name),
   h("div", { class: "field" }, h("label", { for: "password" }, "Password"), password),
   failure, submit);
@@ -192,14 +240,18 @@ setTheme(localStorage.getItem("trioetcd-theme") ?? "auto");
 find("theme").addEventListener("click", () => {
   setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]);
 });
-find("logout").addEventListener("click", askToLogIn);
+find("logout").addEventListener("click", () => askToLogIn("You have logged out."));
 find("skip").addEventListener("click", (event) => {
   event.preventDefault();
   main.focus();
 });
-window.addEventListener("login-needed", askToLogIn);
+window.addEventListener("login-needed", ({ detail: error }) => onRejected(error));
+// The Back button can revive this document after someone else has logged in.
+window.addEventListener("pagehide", endSession);
+window.addEventListener("pageshow", ({ persisted }) => persisted && begin());
 window.addEventListener("hashchange", show);
 window.addEventListener("beforeunload", (event) => {
-  if (views.keys.pane.unfinished.some((editor) => editor.isEdited)) event.preventDefault(); // the browser asks for confirmation
+  const editors = views?.keys.pane.unfinished ?? suspended?.editors ?? [];
+  if (editors.some((editor) => editor.isEdited)) event.preventDefault(); // the browser asks for confirmation
 });
 begin();

@@ -2,6 +2,7 @@
 
 import { get } from "./api.js";
 import { count, h, plural, reconcile, setText, size } from "./dom.js";
+import { explanationOf } from "./errors.js";
 
 const INTERVAL_MS = 1000;
 
@@ -41,7 +42,7 @@ export class ClientsView {
       } catch (error) {
         if (signal.aborted) return;
         if (error.status === 403) this.draw([], "Only a user with the root role can see the clients.", "");
-        else this.draw([], "", `Request failed: ${error.message}`);
+        else this.draw([], "", `Could not read the clients: ${explanationOf(error)}`);
       }
       await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));
     }

@@ -1,22 +1,33 @@
-// A line-by-line comparison of two values.
+// A comparison of two values, line by line, and then word by word within each changed line.
 
 import { asText, toHex } from "./bytes.js";
-import { h, plural } from "./dom.js";
+import { directionOf, h, plural } from "./dom.js";
+import { indentJson, isJson } from "./json.js";
 
-const CELLS_MAX = 4_000_000; // a larger changed region is shown as one removal and one addition
+// A region that takes more steps to align is shown as one removal and one addition.
+const STEPS_MAX = 8_000_000;
+const STEPS_PER_WORD = 50; // keeps the time for all lines together linear
 const CONTEXT_LINES = 3;
 const CONTEXT_CHARACTERS = 60;
 const LINES_MAX = 2000;
 
-/** Return [sign, line] pairs, where the sign is " ", "-" or "+". */
-export function diffLines(before, after) {
+// A word, or else one character with its marks. Longer runs of letters, as in Base64 or Chinese, are not words.
+const WORD = /(?=[^\0-\x7f])\p{RGI_Emoji}|(?<![\p{L}\p{N}\p{M}])[\p{L}\p{N}\p{M}]{1,32}(?![\p{L}\p{N}\p{M}])|.\p{M}*/gsv;
+
+/** Return [sign, line] pairs, where the sign is " ", "-" or "+". In each run of changes, the removals come first. */
+export function diffLines(before, after, stepsMax = STEPS_MAX) {
   const [head, tail] = commonEnds(before, after);
   const [a, b] = [before, after].map((lines) => lines.slice(head, lines.length - tail));
-  const changed = a.length * b.length > CELLS_MAX ? [...signed("-", a), ...signed("+", b)] : align(a, b);
-  return [...signed(" ", before.slice(0, head)), ...changed, ...signed(" ", before.slice(before.length - tail))];
+  const parts = [signed(" ", before.slice(0, head))];
+  let [i, j] = [0, 0];
+  for (const [x, y, length] of [...commonRuns(a, b, stepsMax), [a.length, b.length, 0]]) {
+    parts.push(signed("-", a.slice(i, x)), signed("+", b.slice(j, y)), signed(" ", a.slice(x, x + length)));
+    [i, j] = [x + length, y + length];
+  }
+  return [...parts.flat(), ...signed(" ", before.slice(before.length - tail))];
 }
 
-/** The lengths of the common start and end of two lists or strings. They do not overlap. */
+/** The lengths of the common start and end of two lists. They do not overlap. */
 function commonEnds(one, other) {
   const shortest = Math.min(one.length, other.length);
   let [head, tail] = [0, 0];
@@ -27,29 +38,49 @@ function commonEnds(one, other) {
 
 const signed = (sign, lines) => lines.map((line) => [sign, line]);
 
-/** Align two lists by their longest common subsequence. */
-function align(a, b) {
-  const common = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
-  for (let i = a.length - 1; i >= 0; i--) {
-    for (let j = b.length - 1; j >= 0; j--) {
-      common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
+/**
+ * The runs of a longest common subsequence, as [start in a, start in b, length], or none if that takes too many steps.
+ *
+ * This is the greedy algorithm of Myers, "An O(ND) Difference Algorithm and Its Variations". Unlike a table of all pairs,
+ * it is fast for a few changes that are far apart.
+ */
+function commonRuns(a, b, stepsMax) {
+  const ends = []; // ends[edits][added]: how far into `a` a path gets with that many edits, of which `added` are additions
+  const isAddition = (edits, added) => added === edits || (added > 0 && ends[edits - 1][added - 1] > ends[edits - 1][added]);
+  const runStart = (edits, added) => edits && (isAddition(edits, added) ? ends[edits - 1][added - 1] : ends[edits - 1][added] + 1);
+  const trace = (edits, added) => {
+    const runs = [];
+    for (; edits >= 0; edits--) {
+      const x = runStart(edits, added);
+      if (ends[edits][added] > x) runs.push([x, x + 2 * added - edits, ends[edits][added] - x]);
+      if (isAddition(edits, added)) added--;
+    }
+    return runs.reverse();
+  };
+  for (let [edits, steps] = [0, 0]; steps <= stepsMax; edits++) {
+    ends.push(new Int32Array(edits + 1));
+    for (let added = 0; added <= edits; added++) {
+      let x = runStart(edits, added);
+      let y = x + 2 * added - edits;
+      for (steps++; x < a.length && y < b.length && a[x] === b[y]; x++, y++) steps++;
+      ends[edits][added] = x;
+      if (x >= a.length && y >= b.length) return trace(edits, added);
     }
   }
-  const lines = [];
-  let [i, j] = [0, 0];
-  while (i < a.length && j < b.length) {
-    const sign = a[i] === b[j] ? " " : common[i + 1][j] >= common[i][j + 1] ? "-" : "+";
-    lines.push([sign, sign === "+" ? b[j] : a[i]]);
-    if (sign !== "+") i++;
-    if (sign !== "-") j++;
-  }
-  return [...lines, ...signed("-", a.slice(i)), ...signed("+", b.slice(j))];
+  return [];
+}
+
+/** The whitespace after the first bracket and the first colon, which shows how JSON is formatted. */
+const layoutOf = (text) => `${text.match(/[[{](\s*)/)[1]},${text.match(/":(\s*)/)?.[1] ?? ""}`;
+
+/** Indent both texts alike if they are JSON in different formats, and otherwise return null. Their ends are kept. */
+function reindented(texts) {
+  if (!texts.every((text) => /^\s*[[{]/.test(text) && isJson(text)) || layoutOf(texts[0]) === layoutOf(texts[1])) return null;
+  return texts.map((text) => indentJson(text) + text.slice(text.trimEnd().length));
 }
 
 /** Split both values the same way. Compact JSON is split between fields; parsing it would round large numbers. */
-function toLines(values) {
-  const texts = values.map(asText);
-  if (texts.includes(null)) return values.map((bytes) => toHex(bytes).split("\n"));
+function toLines(texts) {
   const isCompactJson = texts.every((text) => /^[[{].*\n?$/.test(text));
   return texts.map((text) => text.split(isCompactJson ? /(?<=,)(?= ?["{])/ : "\n"));
 }
@@ -68,26 +99,42 @@ function withCounterparts(lines) {
 const isLong = (text) => text.length > 2 * CONTEXT_CHARACTERS;
 const startOf = (text) => (isLong(text) ? `${text.slice(0, CONTEXT_CHARACTERS).replace(/\p{Cs}/u, "")}…` : text);
 const endOf = (text) => (isLong(text) ? `…${text.slice(-CONTEXT_CHARACTERS).replace(/\p{Cs}/u, "")}` : text);
+const endsOf = (text) => (text.length > 4 * CONTEXT_CHARACTERS ? startOf(text) + endOf(text).slice(1) : text);
 
-/** The nodes of a line. The unchanged parts of a long one are shortened, or they would push the change out of view. */
+/** The nodes of a line. The unchanged parts of a long one are shortened, or they would push the changes out of view. */
 function nodesOf(sign, line, counterpart) {
   if (sign === " ") return [startOf(line.replace("\r", ""))];
-  const [own, other] = [line, counterpart ?? ""].map((text) => text.replace("\r", "␍"));
-  if (!isLong(own) || !other) return [own];
-  const characters = [...own];
-  const [head, tail] = commonEnds(characters, [...other]);
-  const part = (from, to) => characters.slice(from, to).join("");
-  return [endOf(part(0, head)), h("b", {}, part(head, characters.length - tail)), startOf(part(characters.length - tail))];
+  if (counterpart === undefined) return [line.replace("\r", "␍")];
+  const [a, b] = (sign === "-" ? [line, counterpart] : [counterpart, line]).map((text) => text.replace("\r", "␍").match(WORD) ?? []);
+  const runs = []; // the other side's runs stay in the list, so that their places keep some context
+  for (const [kind, word] of diffLines(a, b, Math.min(STEPS_MAX, STEPS_PER_WORD * (a.length + b.length)))) {
+    if (runs.at(-1)?.kind === kind) runs.at(-1).text += word;
+    else runs.push({ kind, text: word });
+  }
+  return runs.map(({ kind, text }, at) => {
+    if (kind !== " ") return kind === sign ? h("b", {}, text) : "";
+    return (at === 0 ? endOf : at === runs.length - 1 ? startOf : endsOf)(text);
+  });
 }
 
-/** Render the changes between two byte arrays, with a few lines of context. */
-export const renderDiff = (before, after) => h("div", { class: "diff", tabIndex: 0 }, ...elementsOf(before, after));
+const note = (text) => h("div", { class: "hint" }, text);
 
-function elementsOf(before, after) {
-  const lines = withCounterparts(diffLines(...toLines([before, after])));
+/** Render the changes between two byte arrays, with a few lines of context. */
+export function renderDiff(before, after) {
+  const decoded = [before, after].map(asText);
+  const texts = decoded.includes(null) ? [before, after].map(toHex) : decoded;
+  const indented = reindented(texts);
+  let elements = elementsOf(indented ?? texts);
+  if (!elements.length) elements = [note(indented ? "The values differ only in the formatting of their JSON." : "The values are identical.")];
+  else if (indented) elements.unshift(note("Both values are shown indented, because their JSON is formatted differently."));
+  return h("div", { class: "diff", tabIndex: 0 }, ...elements);
+}
+
+function elementsOf(texts) {
+  const lines = withCounterparts(diffLines(...toLines(texts)));
   const isChange = ([sign]) => sign !== " ";
-  const note = (text) => h("div", { class: "hint" }, text);
-  if (!lines.some(isChange)) return [note("The values are identical.")];
+  if (!lines.some(isChange)) return [];
+  const dir = directionOf(texts[1]);
   const elements = [];
   let skipped = 0;
   for (const [at, [sign, line, counterpart]] of lines.entries()) {
@@ -98,7 +145,8 @@ function elementsOf(before, after) {
     if (elements.length >= LINES_MAX) return [...elements, note(`${plural(lines.length - at, "more line")} not shown`)];
     if (skipped) elements.push(note(plural(skipped, "unchanged line")));
     skipped = 0;
-    elements.push(h({ "+": "ins", "-": "del", " ": "div" }[sign], { translate: false }, `${sign} `, ...nodesOf(sign, line, counterpart)));
+    const content = h("span", { dir }, ...nodesOf(sign, line, counterpart));
+    elements.push(h({ "+": "ins", "-": "del", " ": "div" }[sign], { translate: false }, h("span", {}, `${sign} `), content));
   }
   return skipped ? [...elements, note(plural(skipped, "unchanged line"))] : elements;
 }

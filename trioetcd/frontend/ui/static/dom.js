@@ -41,6 +41,9 @@ export function setValue(field, value) {
   if (document.activeElement === field) field.setSelectionRange(selectionStart, selectionEnd);
 }
 
+/** The `dir` of an element that displays a value. It follows the first letter, except that JSON runs from left to right. */
+export const directionOf = (text) => (/^\s*(\[\s*)*(\{\s*"|\[\s*")/.test(text) ? "ltr" : "auto");
+
 /** Make a list's children match `names`. Existing elements are reused, which preserves focus and scroll position. */
 export function reconcile(list, names, make) {
   const known = new Map(Array.from(list.children, (element) => [element.dataset.name, element]));

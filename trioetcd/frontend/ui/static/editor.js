@@ -4,6 +4,7 @@
 // Every write is conditional on a version that was displayed: `base` for Save and Delete, and `theirs` for Overwrite.
 
 import { asText, compare, fromBase64, fromName, fromText, keepLineEnds, parseHex, toBase64, toHex } from "./bytes.js";
+import { explanationOf } from "./errors.js";
 import { compactJson, indentJson, isJson } from "./json.js";
 
 const EMPTY = new Uint8Array();
@@ -291,7 +292,7 @@ export class Editor {
       });
     } catch (error) {
       this.request = null;
-      this.note = ["bad", error.isRefusal ? `Not ${done}: ${error.message}` : `The key may or may not have been ${done}: ${error.message}`];
+      this.note = ["bad", error.isRefusal ? `Not ${done}: ${explanationOf(error)}` : `The key may or may not have been ${done}: ${explanationOf(error)}`];
       if (sent && !error.isRefusal) this.unconfirmed.push(sent.bytes);
       this.observe(this.latest, this.latestAt);
       return;

@@ -1,10 +1,11 @@
 // The earlier versions of one key, and the differences between them.
 
-import { call } from "./api.js";
+import { call, lastDeletion } from "./api.js";
 import { preview, toBase64 } from "./bytes.js";
 import { renderDiff } from "./diff.js";
-import { count, h, reconcile, setText } from "./dom.js";
+import { count, directionOf, h, reconcile, setText } from "./dom.js";
 import { versionOf } from "./editor.js";
+import { explanationOf } from "./errors.js";
 
 const STEP_VERSIONS = 10;
 const LIVE_VERSIONS_MAX = 200;
@@ -14,23 +15,31 @@ export class History {
   constructor(key, { restore, signal }) {
     Object.assign(this, { key, restore, signal });
     this.entries = []; // { revision, version }, newest first and without gaps; a deletion's version is null
+    this.absentAt = null; // a revision at which the key did not exist, until the deletion before it has been looked for
     this.failure = null; // of the last attempt to load older versions
     this.isLoading = false;
     this.list = h("ol", { class: "history" });
     this.end = h("p");
+    this.command = h("code", { translate: false });
+    this.leased = h("span", {}, " It skips the keys of leases that have ended.");
+    this.undo = h("p", { class: "hint undo" }, "To put back all keys that this revision deleted, run ", this.command,
+      " with this cluster's endpoints.", this.leased, h("span", { class: "restore" }, " To put back only this key, select Edit beside a value, and save it."));
     this.older = h("button", { type: "button", onclick: () => this.loadOlder() });
     this.diff = h("section", { hidden: true });
-    this.element = h("section", { class: "past", hidden: true }, h("h4", {}, "History"), this.list, this.end, this.older, this.diff);
+    this.element = h("section", { class: "past", hidden: true }, h("h4", {}, "History"), this.list, this.undo, this.end, this.older, this.diff);
   }
 
-  /** Continue from a version that was just read. If it is not the newest one listed, others may have been missed. */
-  resume(version) {
-    if (this.entries[0]?.version?.revision !== version?.revision) this.restart(version);
+  /** Continue from the version that was read at `revision`. If it is not the newest one listed, others may have been missed. */
+  resume(version, revision) {
+    if (!version) this.restart(null, revision);
+    else if (this.entries[0]?.version?.revision !== version.revision) this.restart(version);
   }
 
-  /** List only `version` and its predecessors, or nothing if it is null. */
-  restart(version) {
-    Object.assign(this, { entries: version ? [{ revision: version.revision, version }] : [], failure: null, isLoading: false });
+  /** List only `version` and its predecessors. Without one, list the history before `absentAt`, or else nothing. */
+  restart(version, absentAt = null) {
+    Object.assign(this, { entries: version ? [{ revision: version.revision, version }] : [], absentAt, failure: null, isLoading: false });
+    this.compared = null;
+    this.diff.replaceChildren();
     this.diff.hidden = true;
     this.loadOlder();
   }
@@ -40,18 +49,28 @@ export class History {
     const newest = this.entries[0]?.revision ?? 0n;
     this.entries.unshift(...entries.filter((entry) => entry.revision > newest).slice(-LIVE_VERSIONS_MAX).reverse());
     if (this.entries.length > LIVE_VERSIONS_MAX) {
-      Object.assign(this, { entries: this.entries.slice(0, LIVE_VERSIONS_MAX), failure: null, isLoading: false });
+      Object.assign(this, { entries: this.entries.slice(0, LIVE_VERSIONS_MAX), absentAt: null, failure: null, isLoading: false });
     }
     this.draw();
   }
 
   get hasOlder() {
-    return this.entries.length > 0 && this.entries.at(-1).version?.number !== 1;
+    return this.absentAt !== null || (this.entries.length > 0 && this.entries.at(-1).version?.number !== 1);
   }
 
   async readBefore(revision) {
     const { kvs } = await call("kv/range", { key: toBase64(this.key), revision: String(revision - 1n) }, this.signal);
     return versionOf(kvs?.[0]);
+  }
+
+  /** The entry before those listed, or null if it is not stored. */
+  async readOlder() {
+    if (this.absentAt === null) {
+      const version = await this.readBefore(this.entries.at(-1).revision);
+      return version && { revision: version.revision, version };
+    }
+    const revision = await lastDeletion(toBase64(this.key), this.absentAt, this.signal);
+    return revision && { revision, version: null };
   }
 
   /** Load earlier versions until the key's creation or the compact revision. */
@@ -61,10 +80,12 @@ export class History {
     Object.assign(this, { isLoading: true, failure: null });
     for (let step = 0; step < STEP_VERSIONS && this.hasOlder && !this.failure; step++) {
       this.draw();
-      const { version, error } = await this.readBefore(entries.at(-1).revision).then((version) => ({ version }), (error) => ({ error }));
+      const { entry, error } = await this.readOlder().then((entry) => ({ entry }), (error) => ({ error }));
       if (entries !== this.entries) return;
-      if (version) entries.push({ revision: version.revision, version });
-      else this.failure = error ?? { code: OUT_OF_RANGE }; // a restored or imported key can lack its earlier versions
+      if (entry) entries.push(entry);
+      else if (error) this.failure = error;
+      else if (this.absentAt === null) this.failure = { code: OUT_OF_RANGE }; // a restored or imported key can lack its earlier versions
+      if (!error) this.absentAt = null;
     }
     this.isLoading = false;
     this.draw();
@@ -76,7 +97,7 @@ export class History {
       h("h4", {}, `Changes from revision ${count(previous.revision)} to ${count(version.revision)}`),
       renderDiff(previous.bytes, version.bytes),
     ] : [h("p", { class: "hint" }, "The previous version is no longer stored.")]),
-    (error) => [h("p", { class: "failure" }, `The previous version could not be read: ${error.message}`)]);
+    (error) => [h("p", { class: "failure" }, `The previous version could not be read: ${explanationOf(error)}`)]);
     if (this.compared !== version) return;
     this.diff.replaceChildren(...children);
     this.diff.hidden = false;
@@ -87,10 +108,14 @@ export class History {
     const entries = new Map(this.entries.map((entry) => [String(entry.revision), entry]));
     reconcile(this.list, entries.keys(), (name) => this.lineOf(entries.get(name)));
     const isCompacted = this.failure?.code === OUT_OF_RANGE;
-    this.element.hidden = !entries.size;
+    const [newest, previous] = this.entries;
+    this.element.hidden = !entries.size && !this.failure;
+    this.undo.hidden = !previous?.version || newest.version !== null;
+    this.leased.hidden = !previous?.version?.lease;
+    setText(this.command, this.undo.hidden ? "" : `trioetcd undo ${newest.revision}`);
     this.end.hidden = !this.failure;
     this.end.className = isCompacted ? "hint" : "failure";
-    setText(this.end, isCompacted ? "Earlier versions have been compacted." : `Earlier versions could not be read: ${this.failure?.message}`);
+    if (this.failure) setText(this.end, isCompacted ? "Earlier versions have been compacted." : `Earlier versions could not be read: ${explanationOf(this.failure)}`);
     this.older.hidden = !this.hasOlder || isCompacted || this.isLoading;
     setText(this.older, this.failure ? "Try again" : "Show older");
   }
@@ -99,7 +124,7 @@ export class History {
     const label = h("span", { class: "revision" }, count(revision));
     if (!version) return h("li", {}, label, h("span", { class: "deleted" }, "deleted"));
     const { text, isBinary } = preview(version.bytes);
-    return h("li", {}, label, h("code", { class: isBinary || !text ? "bytes" : "", translate: !text }, text || "empty"),
+    return h("li", {}, label, h("code", { class: isBinary || !text ? "bytes" : "", dir: directionOf(text), translate: !text }, text || "empty"),
       version.number > 1 && h("button", { type: "button", class: "link", "aria-label": `Show the changes in revision ${revision}`, onclick: () => this.showDiff(version) }, "Diff"),
       h("button", { type: "button", class: "link restore", "aria-label": `Edit the value of revision ${revision}`, onclick: () => this.restore(version) }, "Edit"));
   }

@@ -4,7 +4,7 @@ import { UNKNOWN } from "./access.js";
 import { call, isDenied, watch } from "./api.js";
 import { toBase64, toHex } from "./bytes.js";
 import { renderDiff } from "./diff.js";
-import { count, duration, h, setText, setValue, size } from "./dom.js";
+import { count, directionOf, duration, h, setText, setValue, size } from "./dom.js";
 import { Editor, versionOf } from "./editor.js";
 import { History } from "./history.js";
 import { showLease } from "./leases.js";
@@ -36,18 +36,21 @@ export class KeyPane {
     this.facts = h("p", { class: "facts" }, this.version, this.lease, this.timeLeft);
     this.text = h("textarea", { id: "value", spellcheck: false, translate: false, oninput: () => this.editor.type(this.text.value, this.text.selectionEnd) });
     this.formats = Object.keys(FORMATS).map((format) =>
-      [format, h("input", { type: "radio", name: "format", value: format, onchange: () => this.editor.select(format) })]);
+      [format, h("input", { type: "radio", name: "format", value: format, onchange: () => {
+        this.editor.select(format);
+        if (this.editor.draft.format !== format) this.status.scrollIntoView({ block: "nearest" });
+      } })]);
     this.save = h("button", { class: "main" }, "Save");
-    this.remove = button("Delete", () => this.editor.askToDelete(), "danger");
+    this.remove = button("Delete", () => this.act((editor) => editor.askToDelete()), "danger");
     this.reformat = button("", () => this.editor.reformat());
     this.discard = button("Discard my edit", singleClick(() => this.editor.discard()), "discard");
     this.hint = h("p", { class: "hint limit" });
     this.status = h("p", { class: "status", role: "status" });
     this.asked = h("p");
-    this.confirm = button("", singleClick(() => this.editor.confirm()), "danger");
-    this.question = h("div", { class: "question", role: "alert" }, this.asked, h("div", { class: "buttons" }, this.confirm, button("Cancel", () => this.editor.ask(null))));
+    this.confirm = button("", singleClick(() => this.act((editor) => editor.confirm())), "danger");
+    this.question = h("div", { class: "question", role: "alert" }, this.asked, h("div", { class: "buttons" }, this.confirm, button("Cancel", singleClick(() => this.editor.ask(null)))));
     [this.theirTitle, this.difference, this.outcome] = [h("h4"), h("div"), h("p")];
-    this.overwrite = button("", singleClick(() => this.editor.overwrite()), "danger");
+    this.overwrite = button("", singleClick(() => this.act((editor) => editor.overwrite())), "danger");
     this.review = button("Show the latest value", () => this.editor.review());
     this.conflict = h("section", { class: "conflict" },
       this.theirTitle, this.difference, this.outcome, h("div", { class: "buttons" }, this.overwrite, this.review));
@@ -57,7 +60,7 @@ export class KeyPane {
       this.exact, this.facts,
       h("form", { onsubmit: (event) => {
         event.preventDefault();
-        this.editor.save();
+        this.act((editor) => editor.save());
       } },
       this.naming.element,
       h("div", { class: "field-head" }, h("label", { for: "value" }, "Value"),
@@ -68,6 +71,23 @@ export class KeyPane {
 
   get unfinished() {
     return [...this.editors].filter((editor) => editor.isUnfinished);
+  }
+
+  /** Continue the unfinished edits of the user's previous session. */
+  adopt(editors) {
+    for (const editor of editors) {
+      editor.onChange = () => this.changed(editor);
+      this.editors.add(editor);
+    }
+    this.onChange();
+  }
+
+  /** Run an action of the user, and scroll to its result, which a tall value can push out of the window. */
+  async act(action) {
+    const { editor } = this;
+    await action(editor);
+    if (editor !== this.editor) return;
+    for (const result of [this.conflict, this.status, this.question]) if (!result.hidden) result.scrollIntoView({ block: "nearest" });
   }
 
   setAccess(access) {
@@ -137,7 +157,7 @@ export class KeyPane {
       await editor.read(signal);
       this.isLive = true;
       this.draw();
-      history.resume(editor.latest);
+      history.resume(editor.latest, editor.latestAt);
       for await (const events of watch({ key: toBase64(editor.key) }, editor.latestAt, signal)) {
         const entries = events.map(({ type, kv }) => ({ revision: BigInt(kv.mod_revision), version: type === "DELETE" ? null : versionOf(kv) }));
         history.add(entries);
@@ -179,6 +199,7 @@ export class KeyPane {
     if (!editor.isNew) this.naming.set(""); // invalid input would block the form, even while it is hidden
     this.text.readOnly = !editor.canType || !(mayWrite || editor.isNew);
     setValue(this.text, editor.text);
+    this.text.dir = directionOf(editor.text);
     for (const [format, radio] of this.formats) radio.checked = format === editor.draft.format;
     setText(this.hint, refusal ?? (isIndented ? "This view is indented for reading. Select Text to edit the value." : ""));
     this.save.hidden = !mayWrite;

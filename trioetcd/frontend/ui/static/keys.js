@@ -5,7 +5,8 @@ import { addressOf } from "./address.js";
 import { call, isDenied, ownMember, watch } from "./api.js";
 import { compare, fromBase64, fromName, nameOf, prefixEnd, preview, toBase64 } from "./bytes.js";
 import { lostQuorum } from "./cluster.js";
-import { count, h, plural, reconcile, setText } from "./dom.js";
+import { count, directionOf, h, plural, reconcile, setText } from "./dom.js";
+import { explanationOf } from "./errors.js";
 import { folderOf, listFolder, matcher, rangeOf, scopeOf, searchFolder } from "./folders.js";
 import { KeyPane } from "./key.js";
 import { NameField, keyName } from "./names.js";
@@ -29,6 +30,7 @@ export class KeysView {
     this.feed = [];
     this.cluster = null;
     this.access = UNKNOWN;
+    this.isAwaitingAccess = false; // whether a denied list is yet to be explained
     this.field = new NameField("prefix", "Key prefix", { type: "search", placeholder: "all keys" });
     this.searchField = new NameField("search", "Name contains", { type: "search", placeholder: "any text" });
     this.found = h("p", { class: "found", role: "status" });
@@ -79,14 +81,12 @@ export class KeysView {
     if (version !== this.askedFor) return;
     if (access.error) {
       this.askedFor = null; // as without a quorum, so the next overview asks again
-      const reason = access.error.needsLogin ? "" : `Read-only until your permissions can be read: ${access.error.message}`;
+      const reason = access.error.needsLogin ? "" : `Read-only until your permissions can be read: ${explanationOf(access.error)}`;
       this.pane.setAccess({ whyReadOnly: () => reason });
       return;
     }
-    if (this.access !== UNKNOWN) {
-      this.restart?.();
-      this.pane.restart?.();
-    }
+    if (this.access !== UNKNOWN || this.isAwaitingAccess) this.restart?.();
+    if (this.access !== UNKNOWN) this.pane.restart?.();
     this.access = access;
     this.pane.setAccess(access);
   }
@@ -214,7 +214,7 @@ export class KeysView {
     rows.forEach(([, row], at) => {
       const link = this.list.children[at].firstChild;
       setText(link.lastChild, row.size ? plural(row.size, "key") : `v${row.version}`);
-      if (row.preview !== undefined) setText(link.children[1], row.preview);
+      if (row.preview !== undefined) setPreview(link, row.preview);
       if (row.isFresh) flash(link);
       row.isFresh = false;
     });
@@ -237,7 +237,7 @@ export class KeysView {
       row.isLoading = true;
       call("kv/range", { key: toBase64(row.key) }, this.following).then(({ kvs }) => {
         row.preview = preview(fromBase64(kvs?.[0].value)).text;
-        if (this.rows.get(item.dataset.name) === row) setText(item.firstChild.children[1], row.preview);
+        if (this.rows.get(item.dataset.name) === row) setPreview(item.firstChild, row.preview);
       }, () => {
         row.isLoading = false; // the next redraw retries, and `follow` reports an outage
       });
@@ -259,19 +259,31 @@ export class KeysView {
     if (isDenied(error)) return `You do not have permission to read ${subject}.`;
     if (this.cluster && ownMember(this.cluster)?.is_learner) return "Keys cannot be browsed on a learner.";
     if (this.cluster && lostQuorum(this.cluster)) return "Keys cannot be read without a quorum. They will appear when it is back.";
-    return `Could not read ${subject}: ${error.message}`;
+    return `Could not read ${subject}: ${explanationOf(error)}`;
   }
 
   explain(error) {
     if (isDenied(error)) this.clear();
-    const places = new Map((isDenied(error) ? this.access.readable ?? [] : []).map(placeOf).map(([label, place]) => [this.hashOf(place), label]));
+    this.isAwaitingAccess = isDenied(error) && this.access === UNKNOWN && this.askedFor !== null;
+    if (this.isAwaitingAccess) return;
+    const permitted = (isDenied(error) ? this.access.readable ?? [] : []).map(placeOf);
+    const places = new Map(permitted.map(([label, place]) => [this.hashOf(place), label]));
+    if (places.size === 1 && isTop(this.place) && !isTop(permitted[0][1])) return this.land(permitted[0][1]);
     setText(this.found, "");
     this.more.hidden = true;
     this.problem.hidden = false;
     setText(this.reason, `${this.reasonFor(error, "these keys")}${places.size ? " You can read:" : ""}`);
     reconcile(this.permitted, places.keys(), (href) => h("li", {}, h("a", { class: "link", href }, ...places.get(href))));
   }
+
+  /** Replace the list of all keys with the only place that the user may read. The search and the open key stay. */
+  land(place) {
+    const open = this.pane.editor?.isNew ? { new: "" } : { key: this.opened ?? place.key };
+    location.replace(this.hashOf({ ...place, search: this.place.search, key: null, ...open }));
+  }
 }
+
+const isTop = ({ prefix, from, to }) => !prefix && !from && !to;
 
 const describeRange = ({ from, to }) => [" from ", keyName(from), ...(to === "\0" ? [" on"] : [" up to ", keyName(to)])];
 
@@ -286,6 +298,11 @@ function placeOf({ key, end }) {
 
 function rowOf(key, kv) {
   return { key, version: kv.version, preview: preview(fromBase64(kv.value)).text };
+}
+
+function setPreview(link, text) {
+  setText(link.children[1], text);
+  link.children[1].dir = directionOf(text);
 }
 
 function flash(element) {

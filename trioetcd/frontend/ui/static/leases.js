@@ -4,6 +4,7 @@ import { addressOf } from "./address.js";
 import { call, isDenied } from "./api.js";
 import { compare, fromBase64, nameOf } from "./bytes.js";
 import { count, duration, h, plural, reconcile, setFailure, setText } from "./dom.js";
+import { explanationOf } from "./errors.js";
 import { keyName } from "./names.js";
 
 const PAGE_LEASES = 50; // each listed lease costs one request per refresh
@@ -47,7 +48,7 @@ export class LeasesView {
           list.replaceChildren();
           if (list === this.list) this.more.hidden = true;
           if (isDenied(error) && list === this.list) setText(status, UNLISTED);
-          else setFailure(status, error.message);
+          else setFailure(status, `Could not read ${list === this.list ? "the leases" : "this lease"}: ${explanationOf(error)}`);
         };
         await this.loadSelected(signal).catch(replace(this.keys, this.facts));
         await this.loadList(signal).catch(replace(this.list, this.found));
@@ -82,7 +83,7 @@ export class LeasesView {
   async loadSelected(signal) {
     const id = this.selected;
     if (!id) return;
-    if (!/^[0-9a-f]{1,16}$/i.test(id)) throw new Error("A lease ID has up to 16 hexadecimal digits.");
+    if (!/^[0-9a-f]{1,16}$/i.test(id)) throw new Error("a lease ID has up to 16 hexadecimal digits.");
     const lease = await timeToLive(id, true, signal).catch(async (error) => {
       if (!isDenied(error)) throw error;
       return { ...await timeToLive(id, false, signal), isHidden: true };

@@ -2,6 +2,7 @@
 
 import { get } from "./api.js";
 import { duration, h, plural, setFailure, setText } from "./dom.js";
+import { explanationOf } from "./errors.js";
 
 const INTERVAL_MS = 2000;
 
@@ -30,7 +31,7 @@ export class TasksView {
         } catch (error) {
           if (signal.aborted) return;
           this.tree.classList.add("outdated");
-          setFailure(this.found, `Request failed: ${error.message}`);
+          setFailure(this.found, `Could not read the tasks: ${explanationOf(error)}`);
         }
       }
       await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));
