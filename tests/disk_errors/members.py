@@ -11,11 +11,12 @@ import trio
 from trio.testing import MockClock
 
 from tests.disk_errors.faults import Fault
-from trioetcd.cli.member.serve import _replace_files  # the step of `serve` before the event loop starts
 from trioetcd.client import Client, EtcdError
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
 from trioetcd.node.errors import STORAGE_FAILURES
+from trioetcd.startup.restore.restore_progress import no_progress
+from trioetcd.startup.steps import exchange_files
 from trioetcd.storage.disk.filesystem import UnsyncedFileSystem
 from trioetcd.storage.engine.folder import LevelEngineFolder
 from trioetcd.testing.cluster import MemoryCluster
@@ -64,7 +65,7 @@ async def read_state(client: Client) -> State:
 def convert(root: Path, wal_dir: Path | None = None) -> str | None:
     """Run only the conversion that precedes a start, and return the message with which it fails, if any."""
     try:
-        _replace_files(MemberConfig(data_dir=root / "data", wal_dir=wal_dir), null_logger())
+        exchange_files(MemberConfig(data_dir=root / "data", wal_dir=wal_dir), null_logger(), progress=no_progress)
     except StartRefused as error:
         return str(error)
     return None
@@ -77,7 +78,7 @@ def serve(root: Path, work: Callable[[Client], Awaitable[Any]] = read_state, **s
         async with MemoryCluster(1, start=False, data_dir=root / "data", **SETTINGS | settings) as cluster:
             (member,) = cluster.members
             use_real_files(member)
-            _replace_files(member.config, null_logger())
+            exchange_files(member.config, null_logger(), progress=no_progress)
             await member.start()
             result = None
             with suppress(EtcdError, AssertionError):  # the member has failed, and has no client any more

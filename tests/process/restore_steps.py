@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from trioetcd.cli.files.restoring import complete_restore
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.config import MemberConfig
 from trioetcd.log import null_logger
+from trioetcd.startup.exchanging import complete_restore
 from trioetcd.startup.files.ownership import RESTORING, awaits_restore
 from trioetcd.startup.restore.pending_restore import leave_snapshot
 from trioetcd.storage.disk import syscalls

@@ -22,11 +22,11 @@ from tests.process.snapshots import save
 from tests.process.switching import run, switched
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.api import messages as m
-from trioetcd.cli.files.conversion import convert_in_place
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import blocking
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
+from trioetcd.startup.exchanging import convert_in_place
 from trioetcd.startup.restore.importing import import_source
 from trioetcd.storage.disk.filesystem import OsFileSystem
 

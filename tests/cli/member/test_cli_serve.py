@@ -36,7 +36,7 @@ class FakeMember:
         self.config: MemberConfig | None = None
 
     async def __call__(
-        self, config: MemberConfig, *, log: Any, stop: trio.Event, task_status: trio.TaskStatus[None]
+        self, config: MemberConfig, *, log: Any, stop: trio.Event, task_status: trio.TaskStatus[None], **_: object
     ) -> None:
         self.config = config
         if self.before is not None:

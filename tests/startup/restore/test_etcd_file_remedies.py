@@ -15,10 +15,10 @@ from tests.process.client import everything, put
 from tests.process.snapshots import save
 from tests.process.switching import run, switched
 from tests.third_party.etcdctl import released_etcdctl
-from trioetcd.cli.files.conversion import convert_in_place
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.log import null_logger
+from trioetcd.startup.exchanging import convert_in_place
 from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.etcd_files.v2_store import newest_snapshot
 

@@ -18,11 +18,11 @@ from tests.process.client import call, everything, put
 from tests.process.restore_steps import before_each_step, contents, outcome_of, restore
 from tests.process.snapshots import save
 from tests.process.switching import run, switched
-from trioetcd.cli.files.restoring import complete_restore
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.config import MemberConfig, StartRefused
 from trioetcd.embed import embed
 from trioetcd.log import null_logger
+from trioetcd.startup.exchanging import complete_restore
 from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.large_deletions import Mark

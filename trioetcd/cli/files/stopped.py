@@ -8,13 +8,14 @@ from pathlib import Path
 
 import click
 
-from trioetcd.cli.files.errors import explained, in_use
+from trioetcd.cli.files.errors import explained
 from trioetcd.config import LogConfig, StartRefused
 from trioetcd.config.layout import Layout
 from trioetcd.log import make_logger, open_sink
 from trioetcd.raft import decode_conf_change
 from trioetcd.raft.types import Entry, EntryType
 from trioetcd.startup.files.inspection import StoppedMember
+from trioetcd.startup.restore.errors import in_use
 from trioetcd.storage.disk.filesystem import DirectoryInUse, ReadOnlyFileSystem
 from trioetcd.storage.engine.closed_copy import CopyFailed
 from trioetcd.storage.requests import decode_proposal

@@ -8,7 +8,7 @@ from typing import Final
 import click
 import trio
 
-from trioetcd.cli.files.errors import in_use
+from trioetcd.startup.restore.errors import in_use
 from trioetcd.storage.disk.filesystem import DirectoryInUse
 from trioetcd.storage.etcd_files.source import SourceInUse
 

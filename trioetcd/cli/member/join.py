@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 import click
@@ -14,8 +13,7 @@ from trioetcd.cli.member.serve import run_production_member, serve_production
 from trioetcd.client import Tls
 from trioetcd.config import MemberConfig
 from trioetcd.log import Logger
-from trioetcd.startup.files.first_start import has_log
-from trioetcd.startup.join.member import Cluster, run_joining
+from trioetcd.startup.join.member import Cluster
 
 _LOGIN_HINT: Final = "use --user NAME:PASSWORD, or the --cacert, --cert and --key of a user with the root role"
 
@@ -34,8 +32,7 @@ def join_production(endpoints: Sequence[str], options: Mapping[str, Any], flags:
         chosen = _own_tls(config) if tls is None and is_secure else tls
         cluster = Cluster(endpoints=endpoints, credentials=credentials, tls=chosen, login_hint=_LOGIN_HINT)
         config = replace(config, initial_cluster_state="existing")  # with --config-file, the flag below is ignored
-        is_new, member = not has_log(config.wal_directory), partial(run_production_member, log=log)
-        await run_joining(cluster, config, is_new=is_new, run=member, log=log, stop=stop, task_status=task_status)
+        await run_production_member(config, log=log, stop=stop, task_status=task_status, cluster=cluster)
 
     # The cluster supplies the member list. A list in an environment file that came from another host is out of date.
     return serve_production({**flags, "initial-cluster": "", "initial-cluster-state": "existing"}, run=run)
