@@ -44,7 +44,6 @@ def _package(release):
 
 
 _MOVED_AFTER_1_4 = {
-    "assembly.components": "assembly.core",
     "node.leases.expiry": "node.background.lease_expiry",
     "node.space.removed_files": "node.background.removed_files",
 }

@@ -141,7 +141,7 @@ async def test_a_short_election_timeout_does_not_turn_a_slow_fsync_into_refusals
 @pytest.mark.slow
 async def test_a_follower_whose_database_stalls_stops_accepting_entries(autojump_clock, monkeypatch):
     monkeypatch.setattr(write_behind, "BUFFER_BYTES_MAX", 1000)
-    monkeypatch.setattr("trioetcd.assembly.components._INFLIGHT_BYTES_MAX", LIMIT)
+    monkeypatch.setattr("trioetcd.assembly.consensus._INFLIGHT_BYTES_MAX", LIMIT)
     outcomes = Counter()
     async with MemoryCluster(3, memory_budget_bytes=LIMIT) as cluster:
         leader = await cluster.wait_leader()
