@@ -309,7 +309,7 @@ async def _open_accepted(stream: MemoryStream, *, reader: Any, **_: object) -> L
 
 async def _wait_servable(tree: _Tree, stop: trio.Event, original: Any = _Tree._wait_servable) -> bool:
     is_servable = await original(tree, stop)
-    ThreadedMember.listening.add(tree._member.view)
+    ThreadedMember.listening.add(tree._member.clients.view)
     return is_servable
 
 

@@ -171,7 +171,7 @@ async def test_refused_connections_make_a_follower_presume_a_live_leader_dead_at
         leader = await cluster.wait_leader()
         follower = cluster.others(leader)[0]
         before = follower.parts.leadership.changes_seen
-        transport = follower.parts._transport
+        transport = follower.parts.driver._transport
         assert isinstance(transport, Transport)
         peer = transport.peer(leader.id)
         assert peer is not None
