@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.harness.calls import call, wait_for
 from tests.harness.servers import Server, ServerError, cluster_of, lone_member, running
@@ -17,6 +18,7 @@ from tests.process.switching import run, switched
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.embed import embed
 from trioetcd.log import null_logger
 from trioetcd.startup.exchanging import convert_in_place
 from trioetcd.storage.disk.filesystem import OsFileSystem
@@ -88,6 +90,12 @@ def test_a_layout_that_cannot_be_converted_is_imported(
     (command,) = re.findall(r"`trioetcd (.*)` with a new --data-dir", message)
     assert layout in message
     assert_imports(tmp_path / "new", *shlex.split(command))
+
+
+async def test_an_embedded_member_converts_the_directory_and_keeps_the_original(etcd: Server) -> None:
+    async with embed(etcd.data_dir) as client:
+        assert [one.key.decode() for one in (await client.get("", prefix=True)).kvs] == sorted(KEYS)
+    assert await trio.Path(etcd.data_dir, "etcd-original/member/snap/db").exists()
 
 
 def test_a_cluster_with_separate_wal_directories_is_imported(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:

@@ -19,7 +19,7 @@ from tests.process.restore_steps import before_each_step, contents, outcome_of, 
 from tests.process.snapshots import save
 from tests.process.switching import run, switched
 from trioetcd.cli.files.stopped import stopped_member
-from trioetcd.config import MemberConfig, StartRefused
+from trioetcd.config import MemberConfig
 from trioetcd.embed import embed
 from trioetcd.log import null_logger
 from trioetcd.startup.exchanging import complete_restore
@@ -164,16 +164,20 @@ def test_a_start_that_cannot_restore_keeps_the_data_and_says_how_to_cancel(membe
         assert state(member) == (2 + GAP, "saved")
 
 
-async def test_an_embedded_member_does_not_ignore_a_pending_restore(member: Server, snapshot: Path) -> None:
+async def test_an_embedded_member_completes_it(member: Server, snapshot: Path) -> None:
     leave(snapshot, member)
-    with pytest.raises(StartRefused, match=r"a snapshot is waiting to be restored .* `trioetcd serve"):
-        async with embed(member.data_dir, name="m1"):
-            pass
-    member.command = [one for one in member.command if not one.startswith(("--name", "--initial-"))]
-    with running(member):
-        pass
     async with embed(member.data_dir, name="m1") as client:
         assert await client.get_value("a") == b"saved"
+
+
+def test_an_offline_command_does_not_ignore_it(member: Server, snapshot: Path) -> None:
+    leave(snapshot, member)
+    refused = run("utl", "defrag", "--data-dir", member.data_dir)
+    assert re.search(r"a snapshot is waiting to be restored .* `trioetcd serve", refused.output)
+    member.command = [one for one in member.command if not one.startswith(("--name", "--initial-"))]
+    with running(member):
+        assert state(member) == (2 + GAP, "saved")
+    assert run("utl", "defrag", "--data-dir", member.data_dir).exit_code == 0
 
 
 def test_the_previous_release_completes_it_and_serves_the_result(member: Server, snapshot: Path) -> None:

@@ -84,7 +84,7 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger, *, may_be_p
 
 
 def check_not_restoring(filesystem: FileSystem, data_dir: Path) -> None:
-    """Raise `StartRefused` if a restore is pending or unfinished. Only `serve` and `join` can complete one."""
+    """Raise `StartRefused` if a restore is pending or unfinished. Only a start completes one (`startup/steps.py`)."""
     if awaits_restore(filesystem, data_dir):
         steps = advise(
             "a snapshot is waiting to be restored in {data_dir}[. ]To restore it, start the member once with "

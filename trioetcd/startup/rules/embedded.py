@@ -26,6 +26,8 @@ def check_identity(config: MemberConfig, recovered: Recovered, *, joins: bool, h
         )
     if recovered.has_joined and config.initial_cluster_state == "existing":
         return
+    if joins and others and recovered.machine.lineage.record.seed_index:
+        return  # a restore makes every member a founder, including those that had joined
     if joins:
         raise StartRefused(f"{config.data_dir} has founded a cluster, so it cannot join another one. {_REMEDY}")
     if recovered.has_joined and not recovered.machine.members.knows(recovered.member_id):
