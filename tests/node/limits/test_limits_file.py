@@ -65,7 +65,7 @@ def test_a_name_is_taken_as_written(name):
         ("users:\n  app: {}\n  app: {}", "app appears twice"),
         ("users: {}\nusers: {}", "users appears twice"),
         ("default: &a {watchers: 1}\nusers: {b: {watchers: 2, <<: *a}}", "put `<<` first"),
-        ('users: {"\\ud800": {}}', "is not a valid name"),
+        ('users: {"\\ud800": {}}', "in line 1 is only half of a surrogate pair"),
         ('users:\n  "CORP\\U12345678": {}', "invalid escape or number in line 2"),
         ('users: {"CORP\\UFFFFFFFF": {}}', "invalid escape or number in line 1"),
         (
