@@ -98,7 +98,11 @@ class BoltReader:
         second = [meta for place in places if (meta := self._meta_at(place)) is not None and meta.page_bytes == place]
         found = [*second, first] if first is not None else second
         if not found:
-            raise BoltDamage(self._path, "it is not an etcd database (no valid bbolt meta page)")
+            raise BoltDamage(
+                self._path,
+                "it is not an etcd database (no valid bbolt meta page); if it is compressed or an archive, unpack it "
+                "first, into a folder that other users cannot read",
+            )
         meta = max(found, key=lambda one: one.transaction)
         size_bytes = os.fstat(self._file).st_size
         if meta.page_bytes not in _PAGE_BYTES_ALLOWED or meta.pages * meta.page_bytes > size_bytes:
