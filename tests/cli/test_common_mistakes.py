@@ -93,8 +93,7 @@ def test_the_proxies_use_the_port_and_the_ttl(monkeypatch: pytest.MonkeyPatch) -
     started = []
     monkeypatch.setattr("trioetcd.cli.proxy.gateway.run_gateway", lambda options: started.append(options) or 0)
     monkeypatch.setattr("trioetcd.cli.proxy.grpc_proxy.run_grpc_proxy", lambda options: started.append(options) or 0)
-    ttl = advice(run("grpc-proxy start --resolver-ttl 1m"), "for 1m, use (.*)")
-    for line in ("gateway start", f"grpc-proxy start --resolver-prefix=p --resolver-ttl {ttl}"):
+    for line in ("gateway start", "grpc-proxy start --resolver-prefix=p --resolver-ttl 1m"):
         assert run(f"{line} {advice(run(f'{line} --port 3000'), '; use (.*)')}").exit_code == 0
     gateway, proxy = started
     assert (gateway.listen_addr, proxy["listen_addr"], proxy["resolver_ttl"]) == (*["127.0.0.1:3000"] * 2, 60)
@@ -127,10 +126,10 @@ def test_an_output_format_is_not_suggested_for_anything_else(line: str) -> None:
 
 
 def test_a_lease_is_granted_for_the_seconds_of_a_duration(endpoints: str) -> None:
-    refused = run(f"lease grant 10m {endpoints}")
+    refused = run(f"lease grant 1d {endpoints}")
     assert refused.exit_code == 128
-    assert "TTL(600s)" in run(f"lease grant {advice(refused, 'for 10m, use (.*)')} {endpoints}").stdout
-    assert "TTL(600s)" in run(f"lease grant {advice(run('lease grant 1d'), 'such as (.*)')} {endpoints}").stdout
+    for ttl in advice(refused, "such as (.*)").split(" or "):
+        assert "TTL(600s)" in run(f"lease grant {ttl} {endpoints}").stdout
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
 from trioetcd.cli.ctl.locked_command import run_locked
-from trioetcd.cli.ctl.seconds import Seconds, WholeSeconds
+from trioetcd.cli.ctl.seconds import Seconds
 from trioetcd.client import LeaseLost, LockTimeout
 from trioetcd.client.blocks import background
 from trioetcd.util.stop_requests import open_stop_requests
@@ -38,13 +38,15 @@ async def _until_signal(hold: Callable[[], Awaitable[None]]) -> None:
 @command(needs="lock takes a lock name argument and an optional command to execute", before_command=1)
 @click.option(
     "--ttl",
-    type=WholeSeconds(),
+    type=Seconds(),
     default=10,
     show_default=True,
     help="Seconds until the lock expires if this process dies.",
 )
 @click.option(
-    "--wait", type=Seconds(), help="Give up after this time, such as 30s, or 0 not to wait. The default is no limit."
+    "--wait",
+    type=Seconds(is_whole=False),
+    help="Give up after this time, such as 30s, or 0 not to wait. The default is no limit.",
 )
 @click.option(
     "--limit", type=click.IntRange(min=1), metavar="N", help="Take one of N slots of a semaphore, instead of the lock."

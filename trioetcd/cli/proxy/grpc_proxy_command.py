@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import click
 
-from trioetcd.cli.ctl.seconds import PlainSecondsRange
+from trioetcd.cli.ctl.seconds import Seconds
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.foreign_flags import ProxyCommand
 from trioetcd.cli.leading import FlagsAnywhere
@@ -75,7 +75,7 @@ def _options(command: Callable[..., Any]) -> Callable[..., Any]:
     for name, default, text in reversed(_DURATIONS):
         command = click.option(f"--{name}", default=default, type=Duration(), show_default=True, help=text)(command)
     for name, number, maximum, text in reversed(_NUMBERS):
-        kind = (PlainSecondsRange if name.endswith("-ttl") else click.IntRange)(0, maximum)
+        kind = Seconds(minimum=0, maximum=maximum) if name.endswith("-ttl") else click.IntRange(0, maximum)
         command = click.option(f"--{name}", default=number, type=kind, show_default=bool(number), help=text)(command)
     for name, text in reversed(_SWITCHES):  # Go also accepts --auto-tls=true
         command = click.option(f"--{name}", is_flag=False, flag_value="true", default=False, type=bool, help=text)(
