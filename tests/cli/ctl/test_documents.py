@@ -75,19 +75,21 @@ def test_json_after_a_comment_is_not_read_as_yaml(read, comment: str):
     [
         '{"a": "http://a/*",\n// "b": "hunter2"\n}',
         '\n/* hunter2 */ {"a": 1}',
-        '{"a": [1,],\n"b": 2// hunter2\n}',
+        '{"a": [1],\n"b": 2// hunter2\n}',
         '{"a": "\\"//"}\r\n// hunter2',
     ],
 )
-def test_a_comment_in_json_is_named_and_yaml_is_not_advised(read, text: str, name: str):
-    with pytest.raises(Refusal, match=r"as JSON: there is a comment in line 2; remove all comments$"):
+def test_a_comment_in_json_is_named(read, text: str, name: str):
+    with pytest.raises(Refusal, match=r"in line 2, column \d+, which is a comment; .* remove all comments") as caught:
         read(text, name)
+    assert "hunter2" not in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["a: //host/*", '{"a": http://host/*}', '{"a": "//",}'])
 def test_slashes_in_a_value_are_no_comment(read, text: str):
-    with pytest.raises(Refusal, match=r"end its name with \.yaml"):
+    with pytest.raises(Refusal, match=r"end its name with \.yaml") as caught:
         read(text, "file.json")
+    assert "which is a comment" not in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["", "a: 1", "{'a': None}"])

@@ -35,8 +35,6 @@ _TAGS: Final = {NULL, MERGE, _BINARY} | {
 }
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^\s,:\[\]{}"]+|[\[\]{}]|\r\n?|\n')
 _JSON_START: Final = re.compile(r'(?:\s++|/\*(?s:.*?)\*/|//.*+)*+\{\s*("|//|/\*)')
-_STRING_OR_COMMENT: Final = re.compile(r'"(?:[^"\\\n]++|\\.)*+"?|\w://[^\s",]*+|(/[/*])')
-"""An unquoted URL counts as a string, because it suggests YAML."""
 _NO_BREAK_SPACE: Final = "\N{NO-BREAK SPACE}"
 _QUOTED_CHARACTERS_MAX: Final = 80
 _QUOTED_KEY_CHARACTERS_MAX: Final = 1000
@@ -108,6 +106,8 @@ def _compose(text: str, origin: str, suffix: str) -> yaml.Node | None:
         problem = f"{error.msg.removesuffix(' at')} in line {error.lineno}, column {error.colno}"
         if text.startswith(_NO_BREAK_SPACE, error.pos):
             problem += ", which is a no-break space (U+00A0)"
+        elif text.startswith(("//", "/*"), error.pos):
+            problem += ", which is a comment"
     except RecursionError:
         problem = "it is nested too deeply"
     else:
@@ -118,17 +118,9 @@ def _compose(text: str, origin: str, suffix: str) -> yaml.Node | None:
         remedy = "add `---` as its first line"
     else:
         return _compose_yaml(text, origin)
-    if line := _line_of_comment(text):
-        raise ConfigError(f"{origin} cannot be read as JSON: there is a comment in line {line}; remove all comments")
-    raise ConfigError(f"{origin} cannot be read as JSON: {problem}; correct that or, if it is YAML, {remedy}")
-
-
-def _line_of_comment(text: str) -> int:
-    """Return the line of the first comment in text that starts like JSON, or 0."""
-    if not text.lstrip().startswith(("{", "[", "//", "/*")):
-        return 0
-    comment = next((match for match in _STRING_OR_COMMENT.finditer(text) if match[1]), None)
-    return 0 if comment is None else text.count("\n", 0, comment.start()) + 1
+    raise ConfigError(
+        f"{origin} cannot be read as JSON: {problem}; correct that and remove all comments or, if it is YAML, {remedy}"
+    )
 
 
 def _compose_yaml(text: str, origin: str) -> yaml.Node | None:
