@@ -1,6 +1,6 @@
 """Finds the processes that a child has started, directly or not.
 
-A process group of their own would be simpler, but only the terminal's foreground group may read it, and a process can
+A process `Group` of their own is simpler, but only the terminal's foreground group may read it, and a process can
 leave its group. So the table of processes is searched by parent. On Linux, this process also adopts the orphans among
 its descendants (PR_SET_CHILD_SUBREAPER in prctl(2)). Elsewhere, an orphan is missed unless a search saw it earlier.
 
@@ -109,6 +109,35 @@ class Survivors:
             return _has_proc() and self._variable in (_PROC / str(process.pid) / "environ").read_bytes().split(b"\0")
         except OSError:  # it has exited, or belongs to another user
             return False
+
+
+class Group:
+    """The process group of a child that leads a session of its own. Unlike `Descendants`, it omits daemons."""
+
+    def __init__(self, leader: trio.Process) -> None:
+        self._leader = leader
+        self._zombies: list[Process] = []
+
+    def exists(self) -> bool:
+        """Once this is False, the group must not be signaled, because its ID can be reused."""
+        self._leader.poll()
+        try:
+            os.killpg(self._leader.pid, 0)
+        except ProcessLookupError:
+            return False
+        except PermissionError:  # the remaining processes belong to another user, as after `sudo`
+            pass
+        return True
+
+    async def running(self) -> list[Process]:
+        """Return the whole group under its negated ID, with which kill(2) reaches every member at once."""
+        if not self.exists():
+            return []
+        members = [one for one in await trio.to_thread.run_sync(_read_table) if one.group == self._leader.pid]
+        # A container may have no `init` that removes zombies. One may have forked after the listing, so it counts once.
+        has_exited = members and members == self._zombies
+        self._zombies = [one for one in members if one.is_zombie]
+        return [] if has_exited else [Process(-self._leader.pid)]
 
 
 def _with_descendants(roots: set[int], table: Sequence[Process]) -> list[Process]:

@@ -10,7 +10,6 @@ The guard's command line does not name this package, so a `pkill -f` that is mea
 """
 
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -24,7 +23,6 @@ import trioetcd
 from trioetcd.cli.process import stopping
 from trioetcd.cli.process.descendants import Process, Survivors
 
-_KILL_SECONDS: Final = 5.0
 _PROGRAM: Final = """\
 import sys, time
 action, known = sys.stdin.readline(), ""
@@ -87,11 +85,4 @@ def stop_survivors(known: str, variable: bytes, grace_seconds: float) -> None:
     """Run in the guard."""
     pairs = (word.split(":") for word in known.split())
     tree = Survivors({int(pid): int(started) for pid, started in pairs}, variable)
-
-    async def stop() -> None:
-        for one in await tree.running():
-            stopping.send(one, signal.SIGTERM)
-        await stopping.wait_exited(tree, grace_seconds)
-        await stopping.kill(tree, _KILL_SECONDS)
-
-    trio.run(stop)
+    trio.run(stopping.stop, tree, grace_seconds)

@@ -1,21 +1,44 @@
-"""Signals a tree of processes, and waits until they have exited."""
+"""Stops a tree of processes: SIGTERM once, a grace period, and then SIGKILL until none is left."""
 
 import os
 import signal
-from collections.abc import Sequence
+import sys
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
-import click
 import trio
 
-from trioetcd.cli.process.descendants import Descendants, Process, Survivors
+from trioetcd.cli.process.descendants import Process
 
 _POLL_SECONDS: Final = 0.1
+_KILL_SECONDS: Final = 5.0
 _KILL: Final[int] = getattr(signal, "SIGKILL", signal.SIGTERM)  # Windows has none, and kills on SIGTERM
 
 
-async def wait_exited(tree: Descendants | Survivors, seconds: float) -> list[Process]:
+class Tree(Protocol):
+    """One of the sets of processes in `descendants.py`."""
+
+    async def running(self) -> list[Process]: ...
+
+
+async def stop(tree: Tree, grace_seconds: float, *, is_signaled: bool = False) -> None:
+    """Return once all processes have exited, or cannot be killed. `is_signaled` skips SIGTERM."""
+    if not is_signaled:
+        await terminate(tree)
+    if await wait_exited(tree, grace_seconds):
+        await kill(tree)
+
+
+async def terminate(tree: Tree, needs_signal: Callable[[Process], bool] = lambda _: True) -> list[Process]:
+    """Send SIGTERM, and return its recipients. Do so only once, because later processes may be the cleanup."""
+    recipients = [*filter(needs_signal, await tree.running())]
+    for one in recipients:
+        _send(one, signal.SIGTERM)
+    return recipients
+
+
+async def wait_exited(tree: Tree, seconds: float) -> list[Process]:
     """Return the processes that still run after `seconds`."""
     deadline = trio.current_time() + seconds
     while (left := await tree.running()) and trio.current_time() < deadline:  # noqa: ASYNC110 # no event exists
@@ -23,17 +46,17 @@ async def wait_exited(tree: Descendants | Survivors, seconds: float) -> list[Pro
     return left
 
 
-async def kill(tree: Descendants | Survivors, seconds: float) -> None:
-    """Repeat for up to `seconds` until none is left, because a process can fork between the search and the signal."""
-    deadline = trio.current_time() + seconds
+async def kill(tree: Tree) -> None:
+    """Repeat until none is left, because a process can fork between the search and the signal."""
+    deadline = trio.current_time() + _KILL_SECONDS
     while left := await tree.running():
-        if not sum(send(one, _KILL) for one in left) or trio.current_time() > deadline:
+        if not sum(_send(one, _KILL) for one in left) or trio.current_time() > deadline:
             notify(f"Warning: cannot kill processes {format_ids(left)}")
             return
         await trio.sleep(_POLL_SECONDS)
 
 
-def send(process: Process, number: int) -> bool:
+def _send(process: Process, number: int) -> bool:
     """Return False if the process belongs to another user, as under sudo."""
     try:
         os.kill(process.pid, number)
@@ -46,7 +69,7 @@ def send(process: Process, number: int) -> bool:
 
 def notify(message: str) -> None:
     with suppress(OSError):  # the signal may have ended the terminal, or the reader of a pipe
-        click.echo(message, err=True)
+        sys.stderr.write(f"{message}\n")
 
 
 def format_ids(processes: Sequence[Process]) -> str:

@@ -1,5 +1,7 @@
 """Support shared by `trioetcd standby` and `trioetcd backup`."""
 
+import signal
+import sys
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -57,3 +59,21 @@ def explained_failures() -> Iterator[None]:
             yield
     except (BackupError, Diverged, NotStandby, PromotionFailed) as error:
         raise click.ClickException(escape_text(str(error))) from error
+
+
+@asynccontextmanager
+async def until_hangup() -> AsyncIterator[None]:
+    """Cancel the block on SIGHUP, unless `nohup` has disabled it. A closing terminal often sends it more than once."""
+    if sys.platform == "win32" or signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        yield
+        return
+
+    async def cancel_on(signals: AsyncIterator[int], scope: trio.CancelScope) -> None:
+        async for _ in signals:
+            scope.cancel()
+
+    with trio.open_signal_receiver(signal.SIGHUP) as signals:
+        async with background() as nursery:
+            with trio.CancelScope() as scope:
+                nursery.start_soon(cancel_on, signals, scope)
+                yield
