@@ -266,7 +266,7 @@ def test_ctrl_c_ends_an_interactive_watch_that_waits_for_input(server: MemorySer
 def test_sigterm_leaves_no_partial_file_behind(tmp_path: Path, command: str) -> None:
     waits = (
         "import sys, trio; from trioetcd.cli import main; from trioetcd.cli.ctl import export_import, snapshot; "
-        "export_import._export = snapshot._receive = lambda *_, **__: trio.sleep_forever(); main(sys.argv[1:])"
+        "export_import.export_keys = snapshot._receive = lambda *_, **__: trio.sleep_forever(); main(sys.argv[1:])"
     )
     with MemoryServer() as server:
         line = [sys.executable, "-c", waits, *command.split(), tmp_path / "file", f"--endpoints={server.endpoints[0]}"]

@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 from trioetcd.cli.ctl import documents
-from trioetcd.cli.ctl.documents import DEPTH_MAX, FILE_BYTES_MAX, Value, read_document
-from trioetcd.cli.ctl.exits import Refusal
+from trioetcd.cli.ctl.documents import DEPTH_MAX, FILE_BYTES_MAX, Value
+from trioetcd.cli.ctl.text_input import read_document
+from trioetcd.tools.errors import InvalidInput
 
 
 @pytest.fixture
@@ -56,7 +57,7 @@ def test_empty_documents_are_ignored(read, text: str):
 def test_invalid_json_is_not_read_as_yaml(read, rest: str):
     text = f'{{"a": 1,\n{rest}'
     for name in ("file.json", "pipe"):
-        with pytest.raises(Refusal, match=r"cannot be read as JSON: .* in line 2") as caught:
+        with pytest.raises(InvalidInput, match=r"cannot be read as JSON: .* in line 2") as caught:
             read(text, name)
         assert "hunter2" not in str(caught.value)
     assert read(text, "file.yaml").kind == read(f"---\n{text}", "pipe").kind == "a mapping"
@@ -64,7 +65,7 @@ def test_invalid_json_is_not_read_as_yaml(read, rest: str):
 
 @pytest.mark.parametrize("comment", ["/* old */ ", "/**/ /* a\nb */", "// old\n"])
 def test_json_after_a_comment_is_not_read_as_yaml(read, comment: str):
-    with pytest.raises(Refusal, match="cannot be read as JSON"):
+    with pytest.raises(InvalidInput, match="cannot be read as JSON"):
         read(comment + '{"a": 1}', "pipe")
     assert plain(read('/*: {"a": 1}', "pipe")) == {"/*": {"a": "1"}}
 
@@ -80,21 +81,23 @@ def test_json_after_a_comment_is_not_read_as_yaml(read, comment: str):
     ],
 )
 def test_a_comment_in_json_is_named(read, text: str, name: str):
-    with pytest.raises(Refusal, match=r"in line 2, column \d+, which is a comment; .* remove all comments") as caught:
+    with pytest.raises(
+        InvalidInput, match=r"in line 2, column \d+, which is a comment; .* remove all comments"
+    ) as caught:
         read(text, name)
     assert "hunter2" not in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["a: //host/*", '{"a": http://host/*}', '{"a": "//",}'])
 def test_slashes_in_a_value_are_no_comment(read, text: str):
-    with pytest.raises(Refusal, match=r"end its name with \.yaml") as caught:
+    with pytest.raises(InvalidInput, match=r"end its name with \.yaml") as caught:
         read(text, "file.json")
     assert "which is a comment" not in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["", "a: 1", "{'a': None}"])
 def test_a_file_that_is_named_json_must_be_json(read, text: str):
-    with pytest.raises(Refusal, match="cannot be read as JSON"):
+    with pytest.raises(InvalidInput, match="cannot be read as JSON"):
         read(text, "FILE.JSON")
 
 
@@ -125,7 +128,7 @@ def test_merges_follow_the_yaml_specification(read):
     ],
 )
 def test_an_ambiguous_or_broken_file_is_refused(read, content: str | bytes, problem: str):
-    with pytest.raises(Refusal, match=problem) as caught:
+    with pytest.raises(InvalidInput, match=problem) as caught:
         read(content)
     assert "hunter2" not in str(caught.value)
 
@@ -138,7 +141,7 @@ def test_nesting_is_limited(read, name: str):
 
     assert read(nested(DEPTH_MAX)).kind == "a mapping"
     for depth, problem in ((DEPTH_MAX + 1, "limit of 64 levels"), (20_000, "limit of 64 levels|nested too deeply")):
-        with pytest.raises(Refusal, match=problem):
+        with pytest.raises(InvalidInput, match=problem):
             read(nested(depth))
 
 
@@ -155,5 +158,5 @@ def test_aliases_cannot_expand_without_bound(read, monkeypatch, first: str, doub
     monkeypatch.setattr(documents, "VALUES_MAX", 1000)
     monkeypatch.setattr(documents, "EXPANDED_BYTES_MAX", 100_000)
     lines = [f"n0: &n0 {first}", *(f"n{n + 1}: &n{n + 1} {doubled.replace('N', f'n{n}')}" for n in range(50))]
-    with pytest.raises(Refusal, match=f"aliases expanded, the file exceeds the limit of .*{limit}"):
+    with pytest.raises(InvalidInput, match=f"aliases expanded, the file exceeds the limit of .*{limit}"):
         read("\n".join(lines))

@@ -13,11 +13,11 @@ from tests.node.distance import distant_cluster
 from tests.node.limits.limited import limited
 from trioetcd.api import messages as m
 from trioetcd.cli import main
-from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.key_reports import Tally
 from trioetcd.client import EtcdError
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
+from trioetcd.tools.keys.export import export_keys
 from trioetcd.tools.keys.lines import KeyLine, LeaseLine, LineError, read_line
 
 LEASES = 250
@@ -37,7 +37,7 @@ async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump
         with trio.fail_after(3):
             await import_lines(cluster.client, [read_line(json.dumps(line)) for line in lines])
         with trio.fail_after(3):
-            await export_import._export(cluster.client, b"", exported.append, count)
+            await export_keys(cluster.client, b"", exported.append, count)
     assert [json.loads(line) for line in exported] == lines
 
 
@@ -120,7 +120,7 @@ async def test_a_key_that_outlives_its_lease_during_the_export_is_not_omitted(au
             await client.call(m.LeaseGrantRequest(ID=lease, TTL=60))
         for key in ("expired", "freed", "moved"):
             await client.put(key, "old", lease=1)
-        await export_import._export(Renewing(), b"", exported.append, Tally("exported"))
+        await export_keys(Renewing(), b"", exported.append, Tally("exported"))
     assert [read_line(line.decode()) for line in exported] == [
         KeyLine(b"freed", b"new", 0),
         LeaseLine(2, 60),
@@ -190,7 +190,7 @@ async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: Moc
     exported, count = [], Tally("copied")
     async with limited(tmp_path, "default: {calls-per-second: 2}") as world:
         await import_lines(world.cluster.client, lines)
-        await export_import._export(world.cluster.client, b"k", exported.append, count)
+        await export_keys(world.cluster.client, b"k", exported.append, count)
     assert [read_line(line) for line in exported] == lines
 
 

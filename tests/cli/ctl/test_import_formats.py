@@ -218,8 +218,6 @@ def suggested(result: Result) -> list[str]:
         ("s: {a: 1, 80: 2}", "s:", []),
         ("s: a,b", "s: [a]", ["p/s"]),
         ("s: [1, 2]", "s: [1]\ns/1: 2", []),
-        ("//myapp/url: 1", "/myapp/url: 2\n/other: 3", ["p//myapp/url"]),
-        ("//a: 1", "/a: 2\n//a: 1", []),
     ],
 )
 def test_outdated_keys_are_reported_and_stay(server: MemoryServer, before: str, after: str, left: list[str]):

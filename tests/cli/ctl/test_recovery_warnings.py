@@ -12,12 +12,12 @@ from tests.cli.ctl.key_writing import import_lines
 from tests.tools.standby.rig import machine_of
 from trioetcd.api import messages as m
 from trioetcd.cli.backup import prefix
-from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.key_reports import Tally
 from trioetcd.client import PermissionDenied, put_op
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import open_client
+from trioetcd.tools.keys.export import export_keys
 from trioetcd.tools.keys.from_backup import SavedKeys, make_plan
 from trioetcd.tools.keys.lines import KeyLine, read_line
 from trioetcd.tools.keys.rules import Rules
@@ -28,7 +28,7 @@ COMMANDS = pytest.mark.parametrize("command", ["import", "import --only-missing"
 async def save(cluster, command):
     """Return a function that writes the current keys back."""
     client, lines = cluster.client, []
-    await export_import._export(client, b"", lines.append, Tally("exported"))
+    await export_keys(client, b"", lines.append, Tally("exported"))
     saved = SavedKeys(machine_of(cluster), b"", BytesIO(), Rules())
 
     async def restore():

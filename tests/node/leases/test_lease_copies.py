@@ -15,7 +15,6 @@ from tests.tools.standby.rig import Pair, machine_of, open_pair, save_snapshot, 
 from trioetcd.api import messages as m
 from trioetcd.api.proto_codec import decode
 from trioetcd.cli import main
-from trioetcd.cli.ctl import export_import
 from trioetcd.cli.ctl.key_reports import Tally
 from trioetcd.cli.files.stopped import stopped_member
 from trioetcd.client import Client
@@ -26,6 +25,7 @@ from trioetcd.storage.etcd_files import state_writer
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
 from trioetcd.storage.etcd_files.source import open_source
 from trioetcd.testing.cluster import MemoryCluster
+from trioetcd.tools.keys.export import export_keys
 
 TTL = 3600
 LEASE = 7
@@ -118,7 +118,7 @@ async def test_exported_keys_have_the_granted_ttl(autojump_clock: MockClock) -> 
     lines: list[bytes] = []
     async with MemoryCluster(1) as cluster:
         await grant_and_checkpoint(cluster, cluster.client, LEASE)
-        await export_import._export(cluster.client, b"", lines.append, Tally("exported"))
+        await export_keys(cluster.client, b"", lines.append, Tally("exported"))
     assert json.loads(lines[0]) == {"lease": f"{LEASE:016x}", "ttl": TTL}
 
 

@@ -1,5 +1,5 @@
 """`trioetcd cert`: a small certificate authority for a cluster and its clients.
 
-Read `commands.py` first. A command that creates or renews a certificate has `issuing.py` sign it, and saves it in the
-layout that `directory.py` defines.
+Read `operations.py` first. To create or renew a certificate, it has `issuing.py` sign it, and saves it in the layout
+that `directory.py` defines.
 """

@@ -1,8 +1,8 @@
 """The `trioetcd cert` commands."""
 
-import re
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -11,30 +11,22 @@ import click
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from trioetcd.cli.cert.directory import DEFAULT_PATH, CertificateDirectory, check_replaceable, load, replace
+from trioetcd.cli.cert import operations
+from trioetcd.cli.cert.directory import DEFAULT_PATH, CertificateDirectory, load
 from trioetcd.cli.cert.issuing import (
-    MEMBER_NAME,
     Period,
     browser_bundle,
-    is_authority,
-    is_signed_by,
     new_authority,
-    new_key,
 )
-from trioetcd.cli.cert.permitted_names import PermittedNames
 from trioetcd.cli.ctl.output.tables import table
 from trioetcd.cli.files.errors import explained
-from trioetcd.net.tls.names import parse_address
+from trioetcd.tools.errors import InvalidInput, ToolFailed
 from trioetcd.tools.output_file import output_file
 from trioetcd.util import file_checks
 from trioetcd.util.terminal import escape_line
 
 _CA_DAYS: Final = 3650
 _LEAF_DAYS: Final = 365
-_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
-_FILE_NAME: Final = re.compile(r"\w[\w.@-]{0,199}", re.ASCII)
-_HOST_NAME: Final = re.compile(r"(\*\.)?(\w[\w-]{0,62}\.)*(?!\d+$)\w[\w-]{0,62}", re.ASCII)
-_COMMON_NAME_BYTES_MAX: Final = 64  # RFC 5280, appendix A
 
 _directory: Final = click.option(
     "--dir",
@@ -60,6 +52,18 @@ def _days[F: Callable[..., Any]](default: int) -> Callable[[F], F]:
     )
 
 
+@contextmanager
+def _explained() -> Iterator[None]:
+    """An invalid name is a usage error."""
+    with explained():
+        try:
+            yield
+        except InvalidInput as error:
+            raise click.UsageError(str(error)) from error
+        except ToolFailed as error:
+            raise click.ClickException(str(error)) from error
+
+
 @click.group()
 def cert() -> None:
     """Create, list and renew TLS certificates.
@@ -71,7 +75,7 @@ def cert() -> None:
 @cert.command("ca")
 @_directory
 @_days(_CA_DAYS)
-@explained()
+@_explained()
 def create_ca(directory: CertificateDirectory, period: Period) -> None:
     """Create a certificate authority (CA).
 
@@ -90,7 +94,7 @@ def create_ca(directory: CertificateDirectory, period: Period) -> None:
 @_name
 @_directory
 @_days(_LEAF_DAYS)
-@explained()
+@_explained()
 def create_member(hosts: Sequence[str], name: str | None, directory: CertificateDirectory, period: Period) -> None:
     """Create a member's certificate and key.
 
@@ -100,18 +104,8 @@ def create_member(hosts: Sequence[str], name: str | None, directory: Certificate
     If the CA also signs other servers, start every member with --peer-cert-allowed-cn trioetcd-member. Otherwise their
     certificates are accepted on the peer port, where they bypass all permissions.
     """
-    names = [*map(_general_name, hosts)]
-    name = _file_name(directory, str(names[0].value).replace(":", "_").replace("*", "_") if name is None else name)
-    authority = directory.authority(period.now)
-    permitted = PermittedNames(authority.certificate, load(directory.ca_file))
-    if violation := permitted.violation(names):
-        raise click.ClickException(escape_line(f"{violation}; choose another host name or CA"))
-    omitted = [host for host in _LOOPBACK if permitted.violation([_general_name(host)])]
-    names += [_general_name(host) for host in _LOOPBACK if host not in omitted]
-    key = new_key()
-    certificate = authority.issue_member(key.public_key(), list(dict.fromkeys(names)), period)
-    directory.create(name, certificate, key)
-    _report(directory, "Created", directory.path / f"{name}.pem", certificate, period)
+    file, certificate, omitted = operations.create_member(directory, hosts, name, period)
+    _report(directory, "Created", file, certificate, period)
     if omitted:
         click.echo(f"It is not valid for {', '.join(omitted)}, which the CA's name constraints forbid.", err=True)
 
@@ -121,35 +115,28 @@ def create_member(hosts: Sequence[str], name: str | None, directory: Certificate
 @_name
 @_directory
 @_days(_LEAF_DAYS)
-@explained()
+@_explained()
 def create_client(user: str, name: str | None, directory: CertificateDirectory, period: Period) -> None:
     """Create a client's certificate and key.
 
     If members run with --client-cert-auth and authentication is enabled, the client has the permissions of USER. An
     empty USER, with --name, gives a certificate without a user, as `grpc-proxy --cert` needs.
     """
-    if user == MEMBER_NAME:
-        raise click.UsageError(f"{MEMBER_NAME} is reserved for members; choose another user name")
-    if not user.isprintable() or len(user.encode()) > _COMMON_NAME_BYTES_MAX or not (user or name):
-        raise click.UsageError(f"invalid user {user!r}; expected 1 to {_COMMON_NAME_BYTES_MAX} bytes of printable text")
-    name = _file_name(directory, user if name is None else name)
-    key = new_key()
-    certificate = directory.authority(period.now).issue_client(key.public_key(), user, period)
-    directory.create(name, certificate, key)
-    _report(directory, "Created", directory.path / f"{name}.pem", certificate, period)
+    file, certificate = operations.create_client(directory, user, name, period)
+    _report(directory, "Created", file, certificate, period)
 
 
 @cert.command("browser")
 @click.argument("name")
 @_directory
-@explained()
+@_explained()
 def export_for_browser(name: str, directory: CertificateDirectory) -> None:
     """Package a client's certificate for a browser.
 
     Writes NAME.pem and NAME.key to NAME.p12, and prints the random password that protects it. Repeat this after a
     renewal.
     """
-    name = _existing_name(directory, name)
+    name = operations.existing_name(directory, name)
     password, path = secrets.token_hex(12), directory.path / f"{name}.p12"
     bundle = browser_bundle(name, *directory.client(name, _now()), password)
     with output_file(path) as file:
@@ -160,7 +147,7 @@ def export_for_browser(name: str, directory: CertificateDirectory) -> None:
 
 @cert.command("list")
 @_directory
-@explained()
+@_explained()
 def list_certificates(directory: CertificateDirectory) -> None:
     """List the certificates and when they expire."""
     files = [*filter(file_checks.exists, [directory.ca_file]), *directory.certificate_files()]
@@ -179,32 +166,14 @@ def list_certificates(directory: CertificateDirectory) -> None:
 @click.argument("names", nargs=-1)
 @_directory
 @_days(_LEAF_DAYS)
-@explained()
+@_explained()
 def renew(names: Sequence[str], directory: CertificateDirectory, period: Period) -> None:
     """Renew member and client certificates.
 
     Renews NAME.pem for each of NAMES, or else all certificates. The keys do not change, so install only the new .pem
     files. Members load them without a restart.
     """
-    authority, trusted = directory.authority(period.now), load(directory.ca_file)
-    files = [directory.path / f"{_existing_name(directory, name)}.pem" for name in names]
-    leaves = {file: load(file)[0] for file in files or directory.certificate_files()}
-    if not leaves:
-        raise click.ClickException(f"{directory.path} contains no member or client certificates")
-    for file, old in leaves.items():
-        check_replaceable(file)
-        # Signing a file only because it is in the directory would make the cluster trust an unknown key.
-        if is_authority(old) or not is_signed_by(old, trusted):
-            raise click.ClickException(
-                f"{file} is not a member or client certificate signed by a CA in {directory.ca_file}; "
-                "move it away, or name the certificates to renew"
-            )
-        if violation := PermittedNames(authority.certificate, trusted).violation(_alternative_names(old)):
-            raise click.ClickException(escape_line(f"{violation}; move {file} and its key away, and create them again"))
-    for file, old in leaves.items():
-        new = authority.renew(old, period)
-        chain = load(file)[1:] if is_signed_by(old, [authority.certificate]) else []  # a new CA does not need it
-        replace(file, [new, *chain])
+    for file, new in operations.renew(directory, names, period):
         _report(directory, "Renewed", file, new, period)
         if file_checks.status_of(
             bundle := file.with_suffix(".p12"), follow_symlinks=False
@@ -215,7 +184,7 @@ def renew(names: Sequence[str], directory: CertificateDirectory, period: Period)
 @cert.command("rotate-ca")
 @_directory
 @_days(_CA_DAYS)
-@explained()
+@_explained()
 def rotate_ca(directory: CertificateDirectory, period: Period) -> None:
     """Start replacing the CA.
 
@@ -229,7 +198,7 @@ def rotate_ca(directory: CertificateDirectory, period: Period) -> None:
 
 @cert.command("retire-ca")
 @_directory
-@explained()
+@_explained()
 def retire_ca(directory: CertificateDirectory) -> None:
     """Finish replacing the CA.
 
@@ -253,40 +222,6 @@ def _now() -> datetime:
     return datetime.now(UTC)
 
 
-def _file_name(directory: CertificateDirectory, name: str) -> str:
-    if name.lower() in ("ca", "ca-previous"):
-        raise click.UsageError(
-            f"the file name {name!r} is reserved for the CA, which {directory.command('rotate-ca')} replaces"
-        )
-    if not _FILE_NAME.fullmatch(name):
-        raise click.UsageError(
-            f"{name!r} cannot be used as a file name; expected letters, digits and _.@- "
-            "(when creating a certificate, --name sets it)"
-        )
-    return name
-
-
-def _existing_name(directory: CertificateDirectory, name: str) -> str:
-    """Accept a certificate's name, which may itself end in `.pem`, or the name of its file."""
-    return _file_name(
-        directory, name if file_checks.exists(directory.path / f"{name}.pem") else name.removesuffix(".pem")
-    )
-
-
-def _general_name(host: str) -> x509.GeneralName:
-    if (address := parse_address(host)) is not None:
-        if address.is_unspecified:
-            raise click.UsageError(f"{host} is only a listen address; expected the address that others connect to")
-        return x509.IPAddress(address)
-    name = host.lower().removesuffix(".")
-    if len(name) > 253 or not _HOST_NAME.fullmatch(name):
-        raise click.UsageError(
-            f"invalid host {host!r}; expected an IP address or an ASCII DNS name, without a scheme or port. "
-            "Separate hosts with spaces"
-        )
-    return x509.DNSName(name)
-
-
 def _report(
     directory: CertificateDirectory, action: str, file: Path, certificate: x509.Certificate, period: Period
 ) -> None:
@@ -301,15 +236,10 @@ def _common_name(name: x509.Name) -> str:
     return ", ".join(str(one.value) for one in name.get_attributes_for_oid(NameOID.COMMON_NAME))
 
 
-def _alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
-    lists = (one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName))
-    return [name for names in lists for name in names]
-
-
 def _hosts(certificate: x509.Certificate) -> str:
     """List the subject alternative names. Loopback is implied unless there is no other."""
-    hosts = [str(name.value) for name in _alternative_names(certificate)]
-    return " ".join([host for host in hosts if host not in _LOOPBACK] or hosts)
+    hosts = [str(name.value) for name in operations.alternative_names(certificate)]
+    return " ".join([host for host in hosts if host not in operations.LOOPBACK] or hosts)
 
 
 def _expiry(certificate: x509.Certificate, now: datetime) -> str:

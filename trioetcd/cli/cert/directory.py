@@ -16,7 +16,6 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from click import ClickException
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
@@ -25,6 +24,7 @@ from trioetcd.cli.cert.issuing import Authority, SigningKey, is_authority, is_me
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_certificates, read_key
 from trioetcd.storage.disk.durability import make_durable
+from trioetcd.tools.errors import ToolFailed
 from trioetcd.tools.output_file import output_file
 from trioetcd.util import file_checks
 
@@ -33,7 +33,7 @@ _MOVE_AWAY: Final = "move it away first"
 
 
 class CertificateDirectory:
-    """Methods raise `ClickException`, `BadFile` or `OSError`."""
+    """Methods raise `ToolFailed`, `BadFile` or `OSError`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -55,18 +55,16 @@ class CertificateDirectory:
         """Return the CA that signs. If `now` is given, it must be valid at that time."""
         if missing := [file for file in (self.ca_file, self.ca_key_file) if not file_checks.exists(file)]:
             other = "copy that file from it" if len(missing) == 1 else f"create a CA with {self.command('ca')}"
-            raise ClickException(f"{missing[0]} does not exist; pass the CA's directory as --dir, or {other}")
+            raise ToolFailed(f"{missing[0]} does not exist; pass the CA's directory as --dir, or {other}")
         key = _load_key(self.ca_key_file)
         matching = [one for one in load(self.ca_file) if one.public_key() == key.public_key() and is_authority(one)]
         if not matching:
-            raise ClickException(f"{self.ca_key_file} is not the key of any CA in {self.ca_file}")
+            raise ToolFailed(f"{self.ca_key_file} is not the key of any CA in {self.ca_file}")
         certificate = max(matching, key=lambda one: one.not_valid_after_utc)
         if now is not None and (end := certificate.not_valid_after_utc) <= now:
             # An unfinished replacement blocks `rotate-ca`, and an expired CA cannot finish it.
             first = f"move {self.previous_key_file} away, then " if file_checks.exists(self.previous_key_file) else ""
-            raise ClickException(
-                f"the CA expired on {end:%Y-%m-%d}; {first}replace it with {self.command('rotate-ca')}"
-            )
+            raise ToolFailed(f"the CA expired on {end:%Y-%m-%d}; {first}replace it with {self.command('rotate-ca')}")
         return Authority(certificate, key)
 
     def create(self, name: str, certificate: x509.Certificate, key: SigningKey) -> None:
@@ -84,20 +82,20 @@ class CertificateDirectory:
         """Return the chain and the key of a client's certificate, which must be valid at `now`."""
         file, key_file = self.path / f"{name}.pem", self.path / f"{name}.key"
         if not file_checks.exists(file):
-            raise ClickException(f"{file} does not exist; create it with {self.command(f'client {name}')}")
+            raise ToolFailed(f"{file} does not exist; create it with {self.command(f'client {name}')}")
         chain, key = load(file), _load_key(key_file)
         if is_authority(chain[0]) or is_member(chain[0]):
-            raise ClickException(f"{file} is not a client's certificate; create one with {self.command('client USER')}")
+            raise ToolFailed(f"{file} is not a client's certificate; create one with {self.command('client USER')}")
         if chain[0].public_key() != key.public_key():
-            raise ClickException(f"{key_file} is not the key of the first certificate in {file}")
+            raise ToolFailed(f"{key_file} is not the key of the first certificate in {file}")
         if (end := chain[0].not_valid_after_utc) <= now:
-            raise ClickException(f"{file} expired on {end:%Y-%m-%d}; renew it with {self.command(f'renew {name}')}")
+            raise ToolFailed(f"{file} expired on {end:%Y-%m-%d}; renew it with {self.command(f'renew {name}')}")
         return chain, key
 
     def add_authority(self, new: Authority) -> None:
         """Trust and sign with a new CA. After a crash at any step, `ca.key` still belongs to a CA in `ca.pem`."""
         if file_checks.exists(self.previous_key_file):
-            raise ClickException(
+            raise ToolFailed(
                 f"the CA is already being replaced, because {self.previous_key_file} exists; "
                 f"finish with {self.command('renew')} and {self.command('retire-ca')}"
             )
@@ -113,16 +111,14 @@ class CertificateDirectory:
         current = self.authority().certificate
         retired = [one for one in load(self.ca_file) if one != current]
         if not retired and not file_checks.exists(self.previous_key_file):
-            raise ClickException(
-                f"{self.ca_file} contains only the current CA; {self.command('rotate-ca')} adds another"
-            )
+            raise ToolFailed(f"{self.ca_file} contains only the current CA; {self.command('rotate-ca')} adds another")
         leaves = {file: load(file)[0] for file in self.certificate_files()}
         if dependent := [
             str(file)
             for file, leaf in leaves.items()
             if is_signed_by(leaf, retired) and not is_signed_by(leaf, [current])
         ]:
-            raise ClickException(
+            raise ToolFailed(
                 f"the previous CA signed {', '.join(dependent)}; "
                 f"run {self.command('renew')} and install the new certificates first, or delete those that are unused"
             )
@@ -140,13 +136,13 @@ def load(path: Path) -> list[x509.Certificate]:
         for one in certificates:
             _ = one.subject, one.issuer, one.extensions, one.public_key()  # these are parsed on first use
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension) as error:
-        raise ClickException(f"{path} contains a certificate that cannot be read: {error}") from error
+        raise ToolFailed(f"{path} contains a certificate that cannot be read: {error}") from error
     return certificates
 
 
 def check_replaceable(path: Path) -> None:
     if b"PRIVATE KEY-----" in _ascii(path.read_bytes()):
-        raise ClickException(f"{path} also contains a private key, which would be lost; move it to a separate file")
+        raise ToolFailed(f"{path} also contains a private key, which would be lost; move it to a separate file")
 
 
 def replace(path: Path, certificates: Iterable[x509.Certificate]) -> None:
@@ -162,7 +158,7 @@ def _create(files: Mapping[Path, bytes], *, remedy: str = _MOVE_AWAY) -> None:
             try:
                 path.touch(mode=0o600 if path.suffix == ".key" else 0o644, exist_ok=False)
             except FileExistsError:
-                raise ClickException(f"{path} already exists; {remedy}") from None
+                raise ToolFailed(f"{path} already exists; {remedy}") from None
             undo.callback(path.unlink)
         for path, content in files.items():
             with output_file(path, keep_mode=True) as file:
@@ -175,9 +171,9 @@ def _load_key(path: Path) -> SigningKey:
     try:
         key = load_pem_private_key(block.encode(), password=None)
     except (ValueError, UnsupportedAlgorithm) as error:
-        raise ClickException(f"{path} contains a key that cannot be read: {error}") from error
+        raise ToolFailed(f"{path} contains a key that cannot be read: {error}") from error
     if not isinstance(key, SigningKey):
-        raise ClickException(f"{path} contains an unsupported type of key; expected ECDSA or RSA")
+        raise ToolFailed(f"{path} contains an unsupported type of key; expected ECDSA or RSA")
     return key
 
 

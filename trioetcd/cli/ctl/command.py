@@ -28,6 +28,7 @@ from trioetcd.cli.process.streams import complete_output
 from trioetcd.client import AuthFailed, Client, DeadlineExceeded, EtcdError, Unavailable
 from trioetcd.client.client import open_channel
 from trioetcd.client.errors import FailedPrecondition
+from trioetcd.tools.errors import InvalidInput, ToolFailed
 from trioetcd.util.error_groups import first_error
 from trioetcd.util.terminal import escape_text
 
@@ -157,6 +158,8 @@ def connected(
                     raise first_error(group) from None
         except Refusal as refusal:
             _end(str(refusal), refusal.code)
+        except ToolFailed as error:
+            _end(str(error), Exit.INVALID_INPUT if isinstance(error, InvalidInput) else Exit.ERROR)
         except AuthFailed as error:
             _end(error.message, Exit.BAD_CONNECTION)
         except EtcdError as error:

@@ -12,12 +12,11 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation
-from trioetcd.cli.ctl.key_reports import count_keys
 from trioetcd.cli.ctl.output.simple import hex_text
 from trioetcd.cli.ctl.progress import Progress
 from trioetcd.client.batches import granted_ttls, is_lock
 from trioetcd.client.blocks import background
-from trioetcd.tools.keys.lines import bytes_field
+from trioetcd.tools.keys.lines import bytes_field, count_keys
 from trioetcd.util.terminal import escape_line
 
 _REVISIONS_PER_ROUND: Final = 500

@@ -1,4 +1,4 @@
-"""Reads a YAML or JSON file of data into values that keep their line numbers.
+"""Parses a YAML or JSON file of data into values that keep their line numbers.
 
 Scalars stay as typed, so `no`, `1.10` and `010` are text. Only null and `!!binary` have a meaning of their own. Aliases
 and `<<` merges are expanded, and the limits apply to the result, because a small file can expand without bound.
@@ -6,22 +6,17 @@ and `<<` merges are expanded, and the limits apply to the result, because a smal
 
 import json
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import yaml
 
 from trioetcd.api.go_compat import base64 as go_base64
-from trioetcd.cli.ctl.exits import Exit, Refusal
-from trioetcd.cli.ctl.stdin import blocking_input
-from trioetcd.cli.process.interrupts import raise_if_interrupted
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.text_files import decode_text
 from trioetcd.config.yaml_nodes import MERGE, NULL, compose_text, is_implicit_null, merge_sources
+from trioetcd.tools.errors import InvalidInput
 from trioetcd.util import gc_tuning as garbage
-from trioetcd.util.terminal import escape_line
+from trioetcd.util.terminal import quote
 
 FILE_BYTES_MAX: Final = 8 * 2**20
 DEPTH_MAX: Final = 64
@@ -36,8 +31,6 @@ _TAGS: Final = {NULL, MERGE, _BINARY} | {
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^\s,:\[\]{}"]+|[\[\]{}]|\r\n?|\n')
 _JSON_START: Final = re.compile(r'(?:\s++|/\*(?s:.*?)\*/|//.*+)*+\{\s*("|//|/\*)')
 _NO_BREAK_SPACE: Final = "\N{NO-BREAK SPACE}"
-_QUOTED_CHARACTERS_MAX: Final = 80
-_QUOTED_KEY_CHARACTERS_MAX: Final = 1000
 
 
 class Value(NamedTuple):
@@ -60,42 +53,22 @@ class Document(NamedTuple):
     origin: str
     root: Value
 
-    def error(self, line: int, problem: str) -> Refusal:
+    def error(self, line: int, problem: str) -> InvalidInput:
         return _error(self.origin, line, problem)
 
 
-def quote(name: bytes | str, characters_max: int = _QUOTED_CHARACTERS_MAX) -> str:
-    """Format a name from a file for an error message."""
-    text = name if isinstance(name, str) else name.decode(errors="surrogateescape")
-    return f"'{escape_line(text[:characters_max])}{'...' * (len(text) > characters_max)}'"
-
-
-def quote_key(key: bytes) -> str:
-    """Keys are longer than names, and often differ only at the end."""
-    return quote(key, _QUOTED_KEY_CHARACTERS_MAX)
-
-
-@contextmanager
-def as_invalid_input() -> Iterator[None]:
-    try:
-        yield
-    except ConfigError as error:
-        raise Refusal(str(error), Exit.INVALID_INPUT) from error
-
-
-def read_document(file: Path) -> Document:
-    """Read a file, or standard input for `-`. Raises `Refusal`."""
-    is_stdin = str(file) == "-"
-    with nullcontext(blocking_input()) if is_stdin else file.open("rb") as source:
-        content = source.read(FILE_BYTES_MAX + 1)
-    raise_if_interrupted()
-    origin = "standard input" if is_stdin else escape_line(str(file))
+def parse_document(content: bytes, origin: str, suffix: str) -> Document:
+    """`origin` names the file in errors, and the `suffix` of its name may decide the format. Raises `InvalidInput`."""
     if len(content) > FILE_BYTES_MAX:
-        raise Refusal(f"{origin} is larger than the limit of {FILE_BYTES_MAX >> 20} MiB", Exit.INVALID_INPUT)
-    with as_invalid_input(), garbage.paused():
-        text = decode_text(content, origin)
-        root = _compose(text, origin, file.suffix.lower())
-        return Document(origin, Value(1, None) if root is None else _Expansion(origin).value(root, _line_of(root), 0))
+        raise InvalidInput(f"{origin} is larger than the limit of {FILE_BYTES_MAX >> 20} MiB")
+    try:
+        with garbage.paused():
+            root = _compose(decode_text(content, origin), origin, suffix.lower())
+            return Document(
+                origin, Value(1, None) if root is None else _Expansion(origin).value(root, _line_of(root), 0)
+            )
+    except ConfigError as error:
+        raise InvalidInput(str(error)) from error
 
 
 def _compose(text: str, origin: str, suffix: str) -> yaml.Node | None:
@@ -246,5 +219,5 @@ def _line_of(node: yaml.Node) -> int:
     return int(node.start_mark.line) + 1
 
 
-def _error(origin: str, line: int, problem: str) -> Refusal:
-    return Refusal(f"{origin}, line {line}: {problem}", Exit.INVALID_INPUT)
+def _error(origin: str, line: int, problem: str) -> InvalidInput:
+    return InvalidInput(f"{origin}, line {line}: {problem}")

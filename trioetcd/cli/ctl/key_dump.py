@@ -10,10 +10,8 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from trioetcd.cli.ctl.exits import Exit, Refusal
-from trioetcd.cli.ctl.key_reports import count_keys
-from trioetcd.cli.process.interrupts import raise_if_interrupted
-from trioetcd.tools.keys.lines import ACCEPTED_FORMATS, KeyLine
+from trioetcd.tools.errors import InvalidInput
+from trioetcd.tools.keys.lines import ACCEPTED_FORMATS, KeyLine, count_keys
 from trioetcd.util import gc_tuning as garbage
 
 DUMP_CHARACTERS_MAX: Final = 2**30
@@ -50,22 +48,28 @@ def is_dump(first_line: str) -> bool:
     return _START.match(first_line) is not None
 
 
-def read_dump(start: str, rest: IO[str]) -> Dump:
-    """Parse the input whose `start` has already been read. Raises `Refusal`."""
+def read_dump(start: str, rest: IO[str]) -> str:
+    """Return the whole input, whose `start` has already been read. Raises `InvalidInput`."""
     parts, size = [start], len(start)
     while size <= DUMP_CHARACTERS_MAX and (part := rest.read(2**20)):
         parts.append(part)
         size += len(part)
-    raise_if_interrupted()
     if size > DUMP_CHARACTERS_MAX:
-        raise _invalid(
+        raise InvalidInput(
             f"the dump is larger than the limit of {DUMP_CHARACTERS_MAX >> 30} GiB; dump one prefix at a time"
         )
+    return "".join(parts)
+
+
+def parse_dump(text: str) -> Dump:
+    """Raises `InvalidInput`."""
     try:
         # The JSON API returns the same message with its numbers as strings, which `strict` would refuse.
-        response = msgspec.json.decode("".join(parts), type=_Response, strict=False)
+        response = msgspec.json.decode(text, type=_Response, strict=False)
     except msgspec.DecodeError as error:
-        raise _invalid(f"the input is not one complete dump of keys ({error!s:.200}); {ACCEPTED_FORMATS}") from error
+        raise InvalidInput(
+            f"the input is not one complete dump of keys ({error!s:.200}); {ACCEPTED_FORMATS}"
+        ) from error
     _require_complete(response)
     with garbage.paused():
         keys = [KeyLine(pair.key, pair.value, 0) for pair in response.kvs if not pair.lease]
@@ -75,19 +79,15 @@ def read_dump(start: str, rest: IO[str]) -> Dump:
 def _require_complete(response: _Response) -> None:
     pairs = response.kvs
     if response.header is None and not pairs:
-        raise _invalid(f"the input has no keys; {ACCEPTED_FORMATS}")
+        raise InvalidInput(f"the input has no keys; {ACCEPTED_FORMATS}")
     if response.more:
-        raise _invalid(f"the dump was cut short after {count_keys(len(pairs))}; create it again without --limit")
+        raise InvalidInput(f"the dump was cut short after {count_keys(len(pairs))}; create it again without --limit")
     if response.count and not pairs:
-        raise _invalid("the dump has a count, but no keys; create it again without --count-only or a filter")
+        raise InvalidInput("the dump has a count, but no keys; create it again without --count-only or a filter")
     if pairs and not any(pair.value for pair in pairs):
-        raise _invalid(
+        raise InvalidInput(
             "the dump has no values; create it again without --keys-only, or use `export` if all values are empty"
         )
     for number, pair in enumerate(pairs):
         if not pair.key:
-            raise _invalid(f"the key in kvs[{number}] is empty")
-
-
-def _invalid(problem: str) -> Refusal:
-    return Refusal(problem, Exit.INVALID_INPUT)
+            raise InvalidInput(f"the key in kvs[{number}] is empty")

@@ -1,11 +1,12 @@
 """Converts a nested YAML or JSON mapping to keys, for `import --format map`."""
 
-from trioetcd.cli.ctl.documents import EXPANDED_BYTES_MAX, Document, Value, quote_key
+from trioetcd.cli.ctl.documents import EXPANDED_BYTES_MAX, Document, Value
 from trioetcd.tools.keys.lines import KeyLine
+from trioetcd.util.terminal import quote_key
 
 
 class KeyMap:
-    """The keys of a document. Raises `Refusal`, which names the line."""
+    """The keys of a document. Raises `InvalidInput`, which names the line."""
 
     def __init__(self, document: Document, prefix: bytes) -> None:
         self.document = document
@@ -14,8 +15,6 @@ class KeyMap:
         """The keys whose empty value stands for `{}`, `[]` or nothing, as opposed to `""`."""
         self.lists: list[bytes] = []
         """The paths of the lists that are in no other list."""
-        self.doubled: list[bytes] = []
-        """The other keys that 1.1.0 wrote for the same names, because it added a slash next to an existing one."""
         self._lines: dict[bytes, int] = {}
         self._size = 0
 
@@ -23,10 +22,9 @@ class KeyMap:
         if not isinstance(root.data, dict | None):
             raise document.error(root.line, f"--format map needs a YAML or JSON mapping, but the file is {root.kind}")
         for name, value in (root.data or {}).items():
-            key, doubled = (join(prefix, name), join(prefix) + name) if prefix else (name, name)
-            self._walk(key, doubled, value, is_in_list=False)
+            self._walk(join(prefix, name) if prefix else name, value, is_in_list=False)
 
-    def _walk(self, key: bytes, doubled: bytes, value: Value, *, is_in_list: bool) -> None:
+    def _walk(self, key: bytes, value: Value, *, is_in_list: bool) -> None:
         data = value.data
         if isinstance(data, list):
             if not is_in_list:
@@ -34,11 +32,9 @@ class KeyMap:
             data, is_in_list = {b"%d" % number: item for number, item in enumerate(data)}, True
         if isinstance(data, dict) and data:
             for name, below in data.items():
-                self._walk(join(key, name), doubled + b"/" + name, below, is_in_list=is_in_list)
+                self._walk(join(key, name), below, is_in_list=is_in_list)
             return
         self._add(key, value)
-        if doubled != key and not is_in_list:
-            self.doubled.append(doubled)
 
     def _add(self, key: bytes, value: Value) -> None:
         error = self.document.error

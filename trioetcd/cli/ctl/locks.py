@@ -92,7 +92,7 @@ async def lock(
         nonlocal exit_code
         async with named as held:
             if command:
-                exit_code = await run_locked(command, held)
+                exit_code = await run_locked(command, held, os.environ)
             else:
                 exit_code = 0
                 found = await call.client.get(held.key)

@@ -1,29 +1,28 @@
 """Compares the keys of `import --format map` with those in the cluster. It only reads."""
 
-import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.documents import Value, quote_key
+from trioetcd.cli.ctl.documents import Value
 from trioetcd.cli.ctl.key_map import KeyMap, join
-from trioetcd.cli.ctl.key_reports import KeyList, count_keys
-from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client, PermissionDenied, prefix_end
 from trioetcd.client.batches import write_in_parts
-from trioetcd.tools.keys.lines import KeyLine
+from trioetcd.tools.keys.lines import KeyLine, count_keys
+from trioetcd.util.terminal import quote_key
 
 _READS_MAX: Final = 100
 """By default, etcd accepts 128 operations per transaction."""
-_PLAIN: Final = frozenset(range(0x20, 0x7F)) - frozenset(b"\\'\"")
 
 
-async def differing(client: Client, mapping: KeyMap, *, only_missing: bool, kept: KeyList) -> list[KeyLine]:
+async def differing(
+    client: Client, mapping: KeyMap, *, only_missing: bool, note_kept: Callable[[bytes], None]
+) -> list[KeyLine]:
     """Return the keys that are missing and, unless `only_missing`, those that have another value or a lease.
 
-    With `only_missing`, the keys that have another value are added to `kept`.
-    Raises `Refusal` if a blank, which may be a template's unset variable, would erase a value.
+    With `only_missing`, the keys that have another value are passed to `note_kept`.
+    Raises `InvalidInput` if a blank, which may be a template's unset variable, would erase a value.
     """
     wanted = mapping.keys.copy()
 
@@ -33,7 +32,7 @@ async def differing(client: Client, mapping: KeyMap, *, only_missing: bool, kept
                 problem = 'which would erase its value in the cluster; if you mean that, write ""'
                 raise mapping.document.error(blank.line, f"{_describe(pair.key, blank)}, {problem}")
             if only_missing and pair.value != wanted[pair.key].value:
-                kept.add(pair.key)
+                note_kept(pair.key)
             if only_missing or (pair.key, pair.value, pair.lease) == wanted[pair.key]:
                 del wanted[pair.key]
 
@@ -41,7 +40,7 @@ async def differing(client: Client, mapping: KeyMap, *, only_missing: bool, kept
     return [*wanted.values()]
 
 
-async def warnings_for(client: Client, settings: Settings, mapping: KeyMap) -> list[str]:
+async def warnings_for(client: Client, mapping: KeyMap, delete_command: Callable[[bytes], str]) -> list[str]:
     """Describe the blanks, and the outdated keys that will remain because `import` deletes nothing."""
     warnings = [
         f"{mapping.document.origin}, line {blank.line}: {_describe(key, blank)}, so it is stored as an empty value"
@@ -49,14 +48,12 @@ async def warnings_for(client: Client, settings: Settings, mapping: KeyMap) -> l
     ]
     search = _Search(client)
     in_lists = await search.trees([*mapping.lists, *await _emptied_lists(search, mapping)])
-    doubled = await search.ranges((key, b"") for key in mapping.doubled)
-    for found, problem in (
-        (in_lists, "the cluster's lists have {} that the file lacks, which programs will still read"),
-        (doubled, "the cluster also has {} with two slashes in a row, which the file no longer updates"),
-    ):
-        if outdated := sorted(found - mapping.keys.keys()):
-            command = " &&\n  ".join(_delete_command(settings, key) for key in outdated)
-            warnings.append(f"{problem.format(count_keys(len(outdated)))}. To remove them, run:\n  {command}")
+    if outdated := sorted(in_lists - mapping.keys.keys()):
+        command = " &&\n  ".join(map(delete_command, outdated))
+        warnings.append(
+            f"the cluster's lists have {count_keys(len(outdated))} that the file lacks, which programs will still "
+            f"read. To remove them, run:\n  {command}"
+        )
     if search.denied:
         warnings.append(f"outdated keys may go unreported: you have no permission to read {quote_key(search.denied)}")
     return warnings
@@ -124,12 +121,3 @@ async def _read(client: Client, ops: Sequence[m.RequestOp]) -> list[m.KeyValue]:
 def _describe(key: bytes, blank: Value) -> str:
     states: dict[type, str] = {list: "is an empty list", dict: "is an empty mapping"}
     return f"{quote_key(key)} {states.get(type(blank.data), 'has no value')}"
-
-
-def _delete_command(settings: Settings, key: bytes) -> str:
-    """Only `txn` has escapes for every byte. It is not used throughout, because its pipe prevents a password prompt."""
-    text = key.decode(errors="surrogateescape")
-    if text.isprintable() and "\\" not in text:  # fish interprets a backslash even in single quotes
-        return f"{settings.command_line('del')} -- {shlex.quote(text)}"
-    escaped = "".join(chr(byte) if byte in _PLAIN else f"\\x{byte:02x}" for byte in key)
-    return f"printf '\\ndel -- \"%s\"\\n\\n\\n' '{escaped}' | {settings.command_line('txn')}"

@@ -20,7 +20,7 @@ from trioetcd.api.errors import Code
 from trioetcd.cli.ctl.accounts.file_format import parse_accounts
 from trioetcd.cli.ctl.accounts.plan import plan
 from trioetcd.cli.ctl.accounts.state import Accounts
-from trioetcd.cli.ctl.documents import read_document
+from trioetcd.cli.ctl.text_input import read_document
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.storage.auth.changes import CHANGES
 from trioetcd.storage.auth.state import AuthState

@@ -1,7 +1,8 @@
 """`auth apply` and `auth export`, which keep users and roles in a file. They use only etcd's ordinary RPCs.
 
-`apply.py` reads the wanted state from the file and the current one from the cluster. `plan.py` orders the changes
-between them without any I/O, and `apply.py` then sends one request for each. Read those two first.
+`preparation.py` compares the wanted state in the file with the current one in the cluster, and refuses what could lock
+the caller out. `plan.py` orders the changes without any I/O. Read those two first. The command then sends one request
+for each change.
 """
 
 CERTIFICATE_ONLY = "password was given for no password user"

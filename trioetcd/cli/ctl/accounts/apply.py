@@ -1,62 +1,42 @@
-"""`auth apply`: decides the wanted state, checks everything that can be checked, and then sends the changes."""
+"""`auth apply`: reads the file, and sends and prints the changes that `tools/accounts/` plans for it."""
 
 import os
+import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
-from trioetcd.api import messages as m
-from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.accounts import CERTIFICATE_ONLY
-from trioetcd.cli.ctl.accounts.caller import caller_name
-from trioetcd.cli.ctl.accounts.changes import Change, shown
-from trioetcd.cli.ctl.accounts.file_format import NO_PASSWORD, PASSWORD_FILE, AccountsFile, Login, parse_accounts
-from trioetcd.cli.ctl.accounts.null_sections import require_no_loss_from_null
-from trioetcd.cli.ctl.accounts.plan import plan
-from trioetcd.cli.ctl.accounts.state import Accounts, read_accounts
+from trioetcd.cli.ctl.accounts.changes import Change
+from trioetcd.cli.ctl.accounts.file_format import Login, parse_accounts
+from trioetcd.cli.ctl.accounts.preparation import Operator, prepare, read_password
 from trioetcd.cli.ctl.command import Invocation
-from trioetcd.cli.ctl.documents import quote, read_document
-from trioetcd.cli.ctl.exits import Refusal
-from trioetcd.client import Client, EtcdError
-from trioetcd.config.errors import ConfigError
-from trioetcd.config.new_passwords import checked_password, read_password_file
-from trioetcd.storage.auth.records import ROOT_ROLE, ROOT_USER
+from trioetcd.cli.ctl.settings import Settings
+from trioetcd.cli.ctl.text_input import read_document
+from trioetcd.cli.input_file import rereadable
+from trioetcd.client import Client
 from trioetcd.util import file_checks
-from trioetcd.util.terminal import escape_line
 
 
 async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool, updates_passwords: bool) -> None:
     with call.outside_timeout():
         file = parse_accounts(read_document(path))
-    old, is_enabled = await read_accounts(call.client)
-    new = _wanted(file, old, prunes=prunes)
-    caller = caller_name(call.settings)
-    if caller is not None and ROOT_ROLE not in old.users.get(caller, ()):
-        caller = None  # authentication is off, or a proxy has replaced the certificate with its own
-    if caller is None and is_enabled:
-        _require_no_loss_of_root(old, new)
-    for name in sorted({ROOT_USER, caller or ROOT_USER} & old.users.keys()):
-        _protect(name, old, new)
-    if prunes:
-        require_no_loss_from_null(file.document, old, new)
-
     folder = path.parent if file_checks.is_file(path) else Path()  # a pipe is in no useful folder
-    with call.outside_timeout():
-        passwords = _read_passwords(file, old, folder, updates=updates_passwords)
-    existing = sorted(passwords.keys() & old.users.keys())
-    if is_enabled:
-        for name in existing:
-            if await _has_password(call.client, file, name, passwords[name]):
-                del passwords[name]
-    elif any(passwords[name] for name in existing):
-        _warn("authentication is off, so passwords are not tested. They have no effect on a user added without one.")
-    if caller is not None and (call.settings.credentials or call.settings.token):
-        _require_no_loss_of_password(file, passwords, [caller])
-    elif is_enabled and call.settings.token:  # it names no user, so anyone with the root role may be the caller
-        _require_no_loss_of_password(file, passwords, [name for name in existing if ROOT_ROLE in old.users[name]])
 
-    changes = plan(old, new, passwords, caller)
+    def password_of(login: Login) -> str:
+        with call.outside_timeout():
+            return read_password(login, folder, os.environ)
+
+    settings = call.settings
+    changes = await prepare(
+        call.client,
+        file,
+        Operator(caller_name(settings), has_password=bool(settings.credentials), has_token=bool(settings.token)),
+        prunes=prunes,
+        updates_passwords=updates_passwords,
+        password_of=password_of,
+        warn=_warn,
+    )
     if not changes:
         click.echo("no changes", err=True)
     elif is_dry_run:
@@ -67,89 +47,38 @@ async def apply(call: Invocation, path: Path, *, is_dry_run: bool, prunes: bool,
         click.echo(f"made {_count(len(changes))}", err=True)
 
 
-def _wanted(file: AccountsFile, old: Accounts, *, prunes: bool) -> Accounts:
-    roles = file.roles if prunes else old.roles | file.roles
-    for user in file.users.values():
-        for role, line in user.roles.items():
-            if role != ROOT_ROLE and role not in roles:
-                fate = "--prune would delete it" if role in old.roles else "the cluster does not have it"
-                raise file.document.error(line, f"role {quote(role)} is not in the file, and {fate}; add it to `roles`")
-    users = {name: frozenset(user.roles) for name, user in file.users.items()}
-    return Accounts(roles, users if prunes else old.users | users)
+def caller_name(settings: Settings) -> str | None:
+    """Return the user that the token, the password or the certificate names, in the server's order of precedence.
+
+    No RPC returns that.
+    """
+    if settings.token:
+        return _token_user(settings.token)
+    if settings.credentials is not None:
+        return settings.credentials[0]
+    return _common_name(Path(settings.certificate)) if settings.certificate else None
 
 
-def _require_no_loss_of_root(old: Accounts, new: Accounts) -> None:
-    for name, roles in sorted(old.users.items()):
-        if name != ROOT_USER and ROOT_ROLE in roles and ROOT_ROLE not in new.users.get(name, ()):
-            raise Refusal(
-                f"user {shown(name)} would lose the root role, and may be the caller, because this login does not name "
-                "its user; log in with --user, or with a certificate directly at a member"
-            )
+def _token_user(token: str) -> str | None:
+    import jwt  # noqa: PLC0415 # slow, and rarely needed
 
-
-def _require_no_loss_of_password(file: AccountsFile, passwords: dict[str, str], names: Sequence[str]) -> None:
-    for name in names:
-        if passwords.get(name) == "":
-            remedy = "log in with its certificate, or as another user with --user"
-            raise file.document.error(file.users[name].line, f"no-password could lock out {quote(name)}; {remedy}")
-
-
-def _protect(name: str, old: Accounts, new: Accounts) -> None:
-    """Keep the user and its root role in `new`. That root is missing from a file is too usual for a warning."""
-    if name not in new.users:
-        new.users[name] = frozenset(role for role in old.users[name] if role == ROOT_ROLE or role in new.roles)
-        if name != ROOT_USER:
-            _warn(f"user {shown(name)} is not deleted, because it is the caller")
-    elif ROOT_ROLE in old.users[name] - new.users[name]:
-        new.users[name] |= {ROOT_ROLE}
-        _warn(f"user {shown(name)} keeps the root role, because it is {'root' if name == ROOT_USER else 'the caller'}")
-
-
-def _read_passwords(file: AccountsFile, old: Accounts, folder: Path, *, updates: bool) -> dict[str, str]:
-    """Read only the passwords that are needed, so that a run without new users needs no secrets."""
-    passwords = {}
-    for name, user in file.users.items():
-        if user.login is None and name not in old.users:
-            problem = f"user {quote(name)} is new, so it needs password-file, password-env or `no-password: true`"
-            raise file.document.error(user.line, problem)
-        if user.login is not None and (updates or name not in old.users):
-            try:
-                passwords[name] = _password(user.login, folder)
-            except ConfigError as error:
-                raise file.document.error(user.login.line, escape_line(str(error))) from error
-    return passwords
-
-
-def _password(login: Login, folder: Path) -> str:
-    """Return an empty string for `no-password`."""
-    if login.field == NO_PASSWORD:
-        return ""
-    if "\0" in login.source:
-        raise ConfigError(f"{login.field} contains a NUL character")
-    if login.field == PASSWORD_FILE:
-        return read_password_file(folder / login.source, f"{login.field} {folder / login.source}")
-    # The name is not shown, because a template may have replaced `$NAME` with the password itself.
-    origin = f"the variable that {login.field} names"
-    if (password := os.environ.get(login.source)) is None:
-        raise ConfigError(f"{origin} is not set; give only its name, without $")
-    return checked_password(password, origin)
-
-
-async def _has_password(client: Client, file: AccountsFile, name: str, password: str) -> bool:
-    """Try to log in. Setting the same password again would end the user's sessions."""
     try:
-        await client.call(m.AuthenticateRequest(name=name, password=password))
-    except EtcdError as error:
-        if error.message == ErrorKind.AUTH_FAILED.message:
-            return False
-        if CERTIFICATE_ONLY not in error.message:
-            raise
-        if password:  # the server would accept and ignore it
-            remedy = "disable authentication and delete the user" if name == ROOT_USER else "delete the user"
-            problem = f"user {quote(name)} was added without a password, so it cannot get one; first {remedy}"
-            raise file.document.error(file.users[name].line, problem) from error
-        return True
-    return bool(password)  # an empty password that works must still be removed
+        name = jwt.decode(token, options={"verify_signature": False}).get("username")  # the server has verified it
+    except jwt.InvalidTokenError:  # a simple token does not name its user
+        return None
+    return name if isinstance(name, str) else None
+
+
+def _common_name(path: Path) -> str | None:
+    from trioetcd.config.tls import NamedFile  # noqa: PLC0415 # as above
+    from trioetcd.net.tls.certificate import parse_certificate  # noqa: PLC0415
+    from trioetcd.net.tls.files import BadFile, read_certificates  # noqa: PLC0415
+
+    try:
+        leaf, *_ = read_certificates(NamedFile("--cert", rereadable(path, in_memory=True)), Path.read_bytes)
+    except BadFile:  # the connection has not needed it, so it has no TLS
+        return None
+    return parse_certificate(ssl.PEM_cert_to_DER_cert(leaf)).common_name
 
 
 async def _send(client: Client, changes: Sequence[Change]) -> None:

@@ -21,12 +21,12 @@ import yaml
 
 from trioetcd.api.go_compat import base64 as go_base64
 from trioetcd.cli.ctl.accounts.state import Access, Accounts, Grants, Keys
-from trioetcd.cli.ctl.documents import Document, Value, quote
+from trioetcd.cli.ctl.documents import Document, Value
 from trioetcd.client.operations.keys import FROM_KEY, key_range, prefix_end
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.records import ROOT_ROLE
 from trioetcd.tools.keys.lines import bytes_field
-from trioetcd.util.terminal import escape_text
+from trioetcd.util.terminal import escape_text, quote
 
 PASSWORD_FILE: Final = "password-file"  # noqa: S105 # the name of a field
 PASSWORD_ENV: Final = "password-env"  # noqa: S105
@@ -62,7 +62,7 @@ class AccountsFile(NamedTuple):
 
 
 def parse_accounts(document: Document) -> AccountsFile:
-    """Raises `Refusal`, which names the line."""
+    """Raises `InvalidInput`, which names the line."""
     return _Parser(document).file()
 
 

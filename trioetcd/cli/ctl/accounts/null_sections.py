@@ -1,11 +1,12 @@
 """Keeps `--prune` from taking a section without a value, as from a template's empty loop, for an empty one."""
 
 from trioetcd.cli.ctl.accounts.state import Accounts
-from trioetcd.cli.ctl.documents import Document, Value, quote
+from trioetcd.cli.ctl.documents import Document, Value
+from trioetcd.util.terminal import quote
 
 
 def require_no_loss_from_null(document: Document, old: Accounts, new: Accounts) -> None:
-    """Raise `Refusal` if a null in a valid file is the reason that `new` lacks a part of `old`."""
+    """Raise `InvalidInput` if a null in a valid file is the reason that `new` lacks a part of `old`."""
 
     def check(value: Value | None, what: str, losses: list[str], empty: str) -> None:
         if value is not None and value.data is None and losses:

@@ -8,11 +8,11 @@ from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.client import Client, EtcdError
 from trioetcd.client.batches import call_for_each
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.records import ROOT_ROLE
+from trioetcd.tools.errors import ToolFailed
 
 _CONCURRENT_READS_MAX: Final = 100
 _ATTEMPTS_MAX: Final = 3
@@ -72,7 +72,7 @@ async def read_accounts(client: Client) -> tuple[Accounts, bool]:
             continue
         if (await client.call(m.AuthStatusRequest())).authRevision == before.authRevision:
             return accounts, before.enabled
-    raise Refusal("another client keeps changing users or roles; try again when it has finished")
+    raise ToolFailed("another client keeps changing users or roles; try again when it has finished")
 
 
 async def _read_each(client: Client) -> Accounts:
