@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from tests.harness.servers import Server
 from trioetcd.api import messages as m
-from trioetcd.cli.cert.commands import cert
+from trioetcd.cli.certificates import cert
 from trioetcd.client import Tls, blocking
 
 USERS = ("root", "app", "backup")

@@ -25,8 +25,8 @@ from tests.harness.namespaces import PodNetwork, as_user, pod_network
 from tests.harness.servers import REPOSITORY, ServerError, lone_member, running
 from tests.process.container_files import dockerfile, get, manifests, start_of
 from trioetcd import __version__
-from trioetcd.cli.cert.issuing import MEMBER_NAME
 from trioetcd.config.sources import gather
+from trioetcd.tools.certificates.issuing import MEMBER_NAME
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

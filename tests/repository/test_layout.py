@@ -11,7 +11,6 @@ SUITES = {
 TESTED_ELSEWHERE = {
     "api/messages": "api",  # declarations, which every codec's tests enumerate
     "scheduling/slicing": "storage",  # through the work that it slices
-    "tools": "tools/backup",  # it has only subpackages
 }
 
 

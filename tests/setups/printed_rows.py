@@ -16,8 +16,8 @@ from tests.setups.commands import wait_backed_up
 from tests.setups.launcher import Process
 from tests.setups.terminal import READY, Terminal, find, move_aside, refused, text_of
 from trioetcd.api import messages as m
-from trioetcd.cli.cert import issuing
-from trioetcd.cli.cert.directory import CertificateDirectory
+from trioetcd.tools.certificates import issuing
+from trioetcd.tools.certificates.directory import CertificateDirectory
 
 
 class Row(NamedTuple):

@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 from tests.harness.programs import program
 from tests.harness.tiers import require
 from trioetcd.cli import main
-from trioetcd.cli.ctl import key_dump, key_map
 from trioetcd.testing.server import MemoryServer
+from trioetcd.tools.keys import key_dump, key_map
 
 DUMP = {"header": {"revision": 3}, "kvs": [{"key": "YQ==", "value": "/wA=", "version": 1}, {"key": "Yg=="}], "count": 2}
 

@@ -9,10 +9,10 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trioetcd.cli.process.descendants import adopting_orphans
 from trioetcd.cli.replication.runtime import until_hangup
-from trioetcd.cli.replication.switch import Switch
+from trioetcd.tools.processes.descendants import adopting_orphans
 from trioetcd.tools.standby.promotion import PromotionFailed
+from trioetcd.tools.standby.switch import Switch
 
 
 async def test_cancellation_kills_the_child_processes_of_the_switch_script(tmp_path: Path) -> None:

@@ -8,7 +8,6 @@ import trio
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.accounts import CERTIFICATE_ONLY
 from trioetcd.cli.ctl.command import Invocation, connected, open_client, printing, unbounded
 from trioetcd.cli.ctl.exits import Refusal, bad_arguments
 from trioetcd.cli.ctl.keys import key_range
@@ -16,6 +15,7 @@ from trioetcd.cli.ctl.settings import CtlGroup, prompt_password
 from trioetcd.cli.ctl.stdin import read_password
 from trioetcd.cli.file_argument import FileArgument
 from trioetcd.client import FROM_KEY, EtcdError
+from trioetcd.tools.accounts import CERTIFICATE_ONLY
 from trioetcd.util.terminal import escape_text
 
 _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
@@ -114,7 +114,7 @@ async def apply_file(call: Invocation, file: Path, *, dry_run: bool, prune: bool
     access; or a permission is narrowed while another one of that role starts at the same key, so that it must be
     revoked and granted again.
     """  # noqa: D301 # click's marker for preformatted text
-    from trioetcd.cli.ctl.accounts.apply import apply  # noqa: PLC0415 # keeps the other commands fast
+    from trioetcd.cli.ctl.auth_apply import apply  # noqa: PLC0415 # keeps the other commands fast
 
     await apply(call, file, is_dry_run=dry_run, prunes=prune, updates_passwords=update_passwords)
 
@@ -126,8 +126,8 @@ async def export_file(call: Invocation) -> None:
 
     Passwords are not included. The output is YAML, or JSON with --write-out json.
     """
-    from trioetcd.cli.ctl.accounts.file_format import format_accounts  # noqa: PLC0415 # as above
-    from trioetcd.cli.ctl.accounts.state import read_accounts  # noqa: PLC0415
+    from trioetcd.tools.accounts.file_format import format_accounts  # noqa: PLC0415 # as above
+    from trioetcd.tools.accounts.state import read_accounts  # noqa: PLC0415
 
     accounts, _ = await read_accounts(call.client)
     click.echo(format_accounts(accounts, as_json=call.settings.write_out == "json").encode(), nl=False)

@@ -12,10 +12,10 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, printing
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
-from trioetcd.cli.ctl.locked_command import run_locked
 from trioetcd.cli.ctl.seconds import Seconds
 from trioetcd.client import LeaseLost, LockTimeout
 from trioetcd.client.blocks import background
+from trioetcd.tools.processes.locked_command import run_locked
 from trioetcd.util.stop_requests import open_stop_requests
 
 _SESSION_TTL_SECONDS = 60

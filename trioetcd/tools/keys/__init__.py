@@ -7,4 +7,7 @@
 Keys that are put back need their space twice, as history and as new keys. If that exceeds a quota, a compaction
 discards the history before the last key is back. Holding the history would only refuse the writes. So every source is
 read to its end, and is safe in a file, before the first write.
+
+`export.py` writes such a file. `import` also reads etcdctl's output (`key_dump.py`) and a mapping (`key_map.py`).
+`folders.py` lists keys for `ls` and `du`.
 """

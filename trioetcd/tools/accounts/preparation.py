@@ -6,16 +6,16 @@ from typing import NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
-from trioetcd.cli.ctl.accounts import CERTIFICATE_ONLY
-from trioetcd.cli.ctl.accounts.changes import Change, shown
-from trioetcd.cli.ctl.accounts.file_format import NO_PASSWORD, PASSWORD_FILE, AccountsFile, Login
-from trioetcd.cli.ctl.accounts.null_sections import require_no_loss_from_null
-from trioetcd.cli.ctl.accounts.plan import plan
-from trioetcd.cli.ctl.accounts.state import Accounts, read_accounts
 from trioetcd.client import Client, EtcdError
 from trioetcd.config.errors import ConfigError
 from trioetcd.config.new_passwords import checked_password, read_password_file
 from trioetcd.storage.auth.records import ROOT_ROLE, ROOT_USER
+from trioetcd.tools.accounts import CERTIFICATE_ONLY
+from trioetcd.tools.accounts.changes import Change, shown
+from trioetcd.tools.accounts.file_format import NO_PASSWORD, PASSWORD_FILE, AccountsFile, Login
+from trioetcd.tools.accounts.null_sections import require_no_loss_from_null
+from trioetcd.tools.accounts.plan import plan
+from trioetcd.tools.accounts.state import Accounts, read_accounts
 from trioetcd.tools.errors import ToolFailed
 from trioetcd.util.terminal import escape_line, quote
 

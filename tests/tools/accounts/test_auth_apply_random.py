@@ -12,14 +12,11 @@ import bcrypt
 import pytest
 import trio
 
-from tests.cli.ctl.accounts.account_states import USERS, contents, contents_after, random_file, random_history, rights
 from tests.cli.virtual_commands import open_world
+from tests.tools.accounts.account_states import USERS, contents, contents_after, random_file, random_history, rights
 from tests.tools.standby.rig import machine_of
 from trioetcd.api import messages as m
 from trioetcd.api.errors import Code
-from trioetcd.cli.ctl.accounts.file_format import parse_accounts
-from trioetcd.cli.ctl.accounts.plan import plan
-from trioetcd.cli.ctl.accounts.state import Accounts
 from trioetcd.cli.ctl.text_input import read_document
 from trioetcd.client import Client, EtcdError, Unavailable
 from trioetcd.storage.auth.changes import CHANGES
@@ -27,6 +24,9 @@ from trioetcd.storage.auth.state import AuthState
 from trioetcd.storage.auth.store import NoTokenStore
 from trioetcd.storage.engine import MemoryEngine
 from trioetcd.storage.writes import PendingWrites
+from trioetcd.tools.accounts.file_format import parse_accounts
+from trioetcd.tools.accounts.plan import plan
+from trioetcd.tools.accounts.state import Accounts
 
 _matches = cache(bcrypt.checkpw)
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.accounts.file_format import range_fields
-from trioetcd.cli.ctl.accounts.state import Access, Keys
+from trioetcd.tools.accounts.file_format import range_fields
+from trioetcd.tools.accounts.state import Access, Keys
 from trioetcd.util.terminal import escape_line
 
 _PLAIN: Final = re.compile(r"[\w./@+=-]+")

@@ -14,12 +14,12 @@ from tests.harness.servers import etcd_binary, lone_member, running
 from tests.harness.tiers import require
 from trioetcd.api import messages as m
 from trioetcd.cli import main
-from trioetcd.cli.ctl.accounts.apply import caller_name
-from trioetcd.cli.ctl.accounts.plan import plan
-from trioetcd.cli.ctl.accounts.state import Access, Accounts, Keys
+from trioetcd.cli.ctl.auth_apply import caller_name
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.client import Client
 from trioetcd.testing.server import MemoryServer
+from trioetcd.tools.accounts.plan import plan
+from trioetcd.tools.accounts.state import Access, Accounts, Keys
 
 FILE = """\
 roles:

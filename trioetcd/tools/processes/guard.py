@@ -20,8 +20,8 @@ from typing import Final
 import trio
 
 import trioetcd
-from trioetcd.cli.process import stopping
-from trioetcd.cli.process.descendants import Process, Survivors
+from trioetcd.tools.processes import stopping
+from trioetcd.tools.processes.descendants import Process, Survivors
 
 _PROGRAM: Final = """\
 import sys, time

@@ -20,12 +20,12 @@ from typing import Final
 
 import trio
 
-from trioetcd.cli.process import stopping
-from trioetcd.cli.process.descendants import Descendants, Process, adopting_orphans
-from trioetcd.cli.process.guard import open_guard
 from trioetcd.client import Lock
 from trioetcd.client.blocks import background
 from trioetcd.tools.errors import ToolFailed
+from trioetcd.tools.processes import stopping
+from trioetcd.tools.processes.descendants import Descendants, Process, adopting_orphans
+from trioetcd.tools.processes.guard import open_guard
 from trioetcd.util.stop_requests import open_stop_requests
 
 _GRACE_SECONDS: Final = 5.0

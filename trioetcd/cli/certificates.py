@@ -11,15 +11,15 @@ import click
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from trioetcd.cli.cert import operations
-from trioetcd.cli.cert.directory import DEFAULT_PATH, CertificateDirectory, load
-from trioetcd.cli.cert.issuing import (
+from trioetcd.cli.ctl.output.tables import table
+from trioetcd.cli.files.errors import explained
+from trioetcd.tools.certificates import operations
+from trioetcd.tools.certificates.directory import DEFAULT_PATH, CertificateDirectory, load
+from trioetcd.tools.certificates.issuing import (
     Period,
     browser_bundle,
     new_authority,
 )
-from trioetcd.cli.ctl.output.tables import table
-from trioetcd.cli.files.errors import explained
 from trioetcd.tools.errors import InvalidInput, ToolFailed
 from trioetcd.tools.output_file import output_file
 from trioetcd.util import file_checks

@@ -8,8 +8,8 @@ from typing import Any
 
 from cryptography import x509
 
-from trioetcd.cli.cert.issuing import is_signed_by
 from trioetcd.net.tls.constraints import is_within, overlaps
+from trioetcd.tools.certificates.issuing import is_signed_by
 
 
 class PermittedNames:

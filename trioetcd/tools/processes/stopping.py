@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 import trio
 
-from trioetcd.cli.process.descendants import Process
+from trioetcd.tools.processes.descendants import Process
 
 _POLL_SECONDS: Final = 0.1
 _KILL_SECONDS: Final = 5.0

@@ -1,6 +1,6 @@
 """Converts a nested YAML or JSON mapping to keys, for `import --format map`."""
 
-from trioetcd.cli.ctl.documents import EXPANDED_BYTES_MAX, Document, Value
+from trioetcd.tools.documents import EXPANDED_BYTES_MAX, Document, Value
 from trioetcd.tools.keys.lines import KeyLine
 from trioetcd.util.terminal import quote_key
 

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives import hashes
 from OpenSSL import crypto
 
 from trioetcd.cli import main
-from trioetcd.cli.cert.directory import CertificateDirectory, load, replace
-from trioetcd.cli.cert.issuing import Authority, SigningKey, new_key
+from trioetcd.tools.certificates.directory import CertificateDirectory, load, replace
+from trioetcd.tools.certificates.issuing import Authority, SigningKey, new_key
 
 FILES = CertificateDirectory(Path("certs"))
 CORP, PRIVATE = x509.DNSName("corp.example"), x509.IPAddress(ip_network("10.0.0.0/8"))

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from trioetcd.cli.process import descendants
+from trioetcd.tools.processes import descendants
 
 CHILD, STEP = 5_000_001, 5_000_002  # above the kernel's limit
 

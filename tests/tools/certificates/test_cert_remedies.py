@@ -12,12 +12,12 @@ import pytest
 import trustme
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from tests.cli.cert.cert_directory import cert, contents
 from tests.harness.tiers import Unavailable
-from trioetcd.cli.cert import issuing
-from trioetcd.cli.cert.directory import CertificateDirectory, load
+from tests.tools.certificates.cert_directory import cert, contents
 from trioetcd.cli.proxy.grpc_proxy import _reject_common_name
 from trioetcd.config import ConfigError
+from trioetcd.tools.certificates import issuing
+from trioetcd.tools.certificates.directory import CertificateDirectory, load
 
 FILES = CertificateDirectory(Path("other certs"))
 

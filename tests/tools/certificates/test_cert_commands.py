@@ -11,12 +11,12 @@ import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from tests.cli.cert.cert_directory import CERTS, cert, contents
 from tests.harness.programs import program
 from tests.harness.servers import free_ports
 from tests.harness.tiers import require
 from tests.manual.page import Page
-from trioetcd.cli.cert import directory, issuing
+from tests.tools.certificates.cert_directory import CERTS, cert, contents
+from trioetcd.tools.certificates import directory, issuing
 
 
 def load(name: str) -> list[x509.Certificate]:

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from trioetcd.cli.ctl import documents
-from trioetcd.cli.ctl.documents import DEPTH_MAX, FILE_BYTES_MAX, Value
 from trioetcd.cli.ctl.text_input import read_document
+from trioetcd.tools import documents
+from trioetcd.tools.documents import DEPTH_MAX, FILE_BYTES_MAX, Value
 from trioetcd.tools.errors import InvalidInput
 
 

@@ -18,11 +18,11 @@ from functools import reduce
 from operator import or_
 from typing import Final
 
-from trioetcd.cli.ctl.accounts import changes
-from trioetcd.cli.ctl.accounts.changes import Change, Membership, NewPassword, Permission
-from trioetcd.cli.ctl.accounts.state import Access, Accounts, Grants, Keys
 from trioetcd.storage.auth.key_ranges import interval_of
 from trioetcd.storage.auth.records import ROOT_ROLE
+from trioetcd.tools.accounts import changes
+from trioetcd.tools.accounts.changes import Change, Membership, NewPassword, Permission
+from trioetcd.tools.accounts.state import Access, Accounts, Grants, Keys
 
 type _Step = Permission | Membership | NewPassword
 _EVERYTHING: Final = -1

@@ -5,8 +5,8 @@ from typing import Final
 
 import trio
 
-from trioetcd.cli.process import stopping
-from trioetcd.cli.process.descendants import Group
+from trioetcd.tools.processes import stopping
+from trioetcd.tools.processes.descendants import Group
 from trioetcd.tools.standby.promotion import PromotionFailed
 
 _GRACE_SECONDS: Final = 1.0

@@ -1,7 +1,7 @@
 """Keeps `--prune` from taking a section without a value, as from a template's empty loop, for an empty one."""
 
-from trioetcd.cli.ctl.accounts.state import Accounts
-from trioetcd.cli.ctl.documents import Document, Value
+from trioetcd.tools.accounts.state import Accounts
+from trioetcd.tools.documents import Document, Value
 from trioetcd.util.terminal import quote
 
 

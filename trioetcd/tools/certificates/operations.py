@@ -11,10 +11,10 @@ from typing import Final
 
 from cryptography import x509
 
-from trioetcd.cli.cert.directory import CertificateDirectory, check_replaceable, load, replace
-from trioetcd.cli.cert.issuing import MEMBER_NAME, Period, is_authority, is_signed_by, new_key
-from trioetcd.cli.cert.permitted_names import PermittedNames
 from trioetcd.net.tls.names import parse_address
+from trioetcd.tools.certificates.directory import CertificateDirectory, check_replaceable, load, replace
+from trioetcd.tools.certificates.issuing import MEMBER_NAME, Period, is_authority, is_signed_by, new_key
+from trioetcd.tools.certificates.permitted_names import PermittedNames
 from trioetcd.tools.errors import InvalidInput, ToolFailed
 from trioetcd.util import file_checks
 from trioetcd.util.terminal import escape_line

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import click
 
-from trioetcd.cli.ctl.accounts.changes import Change
-from trioetcd.cli.ctl.accounts.file_format import Login, parse_accounts
-from trioetcd.cli.ctl.accounts.preparation import Operator, prepare, read_password
 from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.settings import Settings
 from trioetcd.cli.ctl.text_input import read_document
 from trioetcd.cli.input_file import rereadable
 from trioetcd.client import Client
+from trioetcd.tools.accounts.changes import Change
+from trioetcd.tools.accounts.file_format import Login, parse_accounts
+from trioetcd.tools.accounts.preparation import Operator, prepare, read_password
 from trioetcd.util import file_checks
 
 

@@ -5,10 +5,10 @@ from itertools import islice
 from typing import Final
 
 from trioetcd.api import messages as m
-from trioetcd.cli.ctl.documents import Value
-from trioetcd.cli.ctl.key_map import KeyMap, join
 from trioetcd.client import Client, PermissionDenied, prefix_end
 from trioetcd.client.batches import write_in_parts
+from trioetcd.tools.documents import Value
+from trioetcd.tools.keys.key_map import KeyMap, join
 from trioetcd.tools.keys.lines import KeyLine, count_keys
 from trioetcd.util.terminal import quote_key
 

@@ -20,10 +20,10 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
-from trioetcd.cli.cert.issuing import Authority, SigningKey, is_authority, is_member, is_signed_by
 from trioetcd.config.tls import NamedFile
 from trioetcd.net.tls.files import read_certificates, read_key
 from trioetcd.storage.disk.durability import make_durable
+from trioetcd.tools.certificates.issuing import Authority, SigningKey, is_authority, is_member, is_signed_by
 from trioetcd.tools.errors import ToolFailed
 from trioetcd.tools.output_file import output_file
 from trioetcd.util import file_checks

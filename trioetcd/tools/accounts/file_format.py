@@ -20,11 +20,11 @@ from typing import Any, Final, NamedTuple
 import yaml
 
 from trioetcd.api.go_compat import base64 as go_base64
-from trioetcd.cli.ctl.accounts.state import Access, Accounts, Grants, Keys
-from trioetcd.cli.ctl.documents import Document, Value
 from trioetcd.client.operations.keys import FROM_KEY, key_range, prefix_end
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.records import ROOT_ROLE
+from trioetcd.tools.accounts.state import Access, Accounts, Grants, Keys
+from trioetcd.tools.documents import Document, Value
 from trioetcd.tools.keys.lines import bytes_field
 from trioetcd.util.terminal import escape_text, quote
 

@@ -22,13 +22,13 @@ SECONDS_MAX = 60
 PROGRAM = """
 import sys
 from trioetcd.cli import main
-from trioetcd.cli.ctl import locked_command
+from trioetcd.tools.processes import locked_command
 from trioetcd.util import stop_requests
 locked_command._GRACE_SECONDS = stop_requests.REPEAT_SECONDS = 0.2
 {}
 main(sys.argv[1:])
 """
-WITHOUT_PROC = "from trioetcd.cli.process import descendants; descendants._has_proc = lambda: False"
+WITHOUT_PROC = "from trioetcd.tools.processes import descendants; descendants._has_proc = lambda: False"
 WITH_TERMINAL = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0)"
 STEP = """
 trap 'trap "" INT TERM; touch cleaning; read _ < finish; touch cleaned; exit' INT TERM
@@ -299,7 +299,7 @@ def test_a_failure_is_reported_although_the_caller_ignores_sigchld(server: Memor
 
 INTERRUPTED_SEARCH = """
 import os, signal
-from trioetcd.cli.process import descendants
+from trioetcd.tools.processes import descendants
 def interrupted(read=descendants._read_table):
     descendants._read_table = read
     os.killpg(0, signal.SIGINT)
