@@ -1,7 +1,5 @@
 """A comparison marks only what differs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

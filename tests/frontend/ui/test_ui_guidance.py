@@ -1,7 +1,5 @@
 """The dashboard shows the result of an action where the user can see it, and says what to do next."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Nothing that a user saw outlasts their session, and the login form says why the session ended."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest
