@@ -28,7 +28,7 @@ from trioetcd.startup.files.found_files import sync_found_files
 from trioetcd.startup.files.log_end import is_unused
 from trioetcd.startup.resolving import Stopped
 from trioetcd.startup.rules.bootstrapping import ask_peers, decide_start
-from trioetcd.startup.rules.decision import Action, Decision, Refusal, Replacing
+from trioetcd.startup.rules.decision import Action, Decision, Replacing, StartRefusal
 from trioetcd.startup.rules.joining import Joining, peer_urls_to_query
 from trioetcd.startup.rules.marks import explain_stop
 from trioetcd.util.error_groups import first_error, sole_error
@@ -91,7 +91,7 @@ async def sync_directory(start: Opening) -> None:
 
 async def decide(start: Opening) -> None:
     directory, decision = start.directory, await _ask_and_decide(start)
-    if isinstance(decision, Refusal):
+    if isinstance(decision, StartRefusal):
         # A new member that can only join founds nothing, and restarts are how it waits for its cluster.
         can_only_join = directory.found is None and start.config.initial_cluster_state == "existing"
         directory.refuse(decision if can_only_join else decision._replace(message=with_service_stop(decision.message)))

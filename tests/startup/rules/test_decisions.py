@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from trioetcd.config import InitialMember, MemberConfig, parse_url
 from trioetcd.node.identity.standing import Stop
 from trioetcd.node.identity.statement import Meeting, Statement
-from trioetcd.startup.rules.decision import Refusal, decide
+from trioetcd.startup.rules.decision import StartRefusal, decide
 from trioetcd.startup.rules.joining import Joining
 from trioetcd.startup.rules.rules import judge
 from trioetcd.storage.identity.claims import Claim
@@ -49,7 +49,7 @@ def test_an_empty_member_does_not_join_under_an_id_that_has_run_according_to_any
     if evidence == "client URLs":
         witness = replace(lagging, members=(FIRST, SECOND._replace(client_urls=("http://second:2379",))))
     refusal = decide(config, None, [lagging, witness], {})
-    assert isinstance(refusal, Refusal)
+    assert isinstance(refusal, StartRefusal)
     assert "has run before" in refusal.message
 
 

@@ -17,7 +17,7 @@ from tests.tools.standby.rig import Pair, machine_of
 from trioetcd.cli.backup.commands import backup
 from trioetcd.client import blocking, put_op
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.tools.keys.from_backup import SavedKeys, State, make_plan
+from trioetcd.tools.keys.from_backup import KeyState, SavedKeys, make_plan
 from trioetcd.tools.keys.rules import WRITES, Rules
 
 
@@ -27,8 +27,8 @@ async def carry_out(client, plan) -> dict[bytes, bool]:
     return {line.key: call.args[0] in WRITES for call in report.note.call_args_list for line in call.args[1]}
 
 
-async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> dict[bytes, State]:
-    shown: dict[bytes, State] = {}
+async def restore_prefix(pair: Pair, saved: SavedKeys, *, overwrites: bool) -> dict[bytes, KeyState]:
+    shown: dict[bytes, KeyState] = {}
     plan = await make_plan(
         pair.source_client,
         saved,
@@ -70,10 +70,10 @@ async def test_missing_keys_are_created_changed_ones_are_overwritten_on_request_
         await client.put(key, "new")
     untouched = await client.get("p/same")
     assert await restore_prefix(pair, saved, overwrites=overwrites) == {
-        **dict.fromkeys((b"p/ended", b"p/live", b"p/z"), State.MISSING),
-        b"p/added": State.ADDED,
-        b"p/changed": State.DIFFERENT,
-        b"p/same": State.EQUAL,
+        **dict.fromkeys((b"p/ended", b"p/live", b"p/z"), KeyState.MISSING),
+        b"p/added": KeyState.ADDED,
+        b"p/changed": KeyState.DIFFERENT,
+        b"p/same": KeyState.EQUAL,
     }
     del expected[b"p"], expected[b"p0"]
     expected |= {b"p/added": (b"new", 0), b"p/changed": (b"old" if overwrites else b"new", 0)}

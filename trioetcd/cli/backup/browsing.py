@@ -13,7 +13,7 @@ from trioetcd.cli.ctl.arguments import OneOf, command
 from trioetcd.cli.leading import LeadingOption
 from trioetcd.cli.replication.runtime import real_runtime
 from trioetcd.tools.backup.archive import BackupError, WrongKey, format_time, generation_name
-from trioetcd.tools.backup.changelog import Entry, Query, read_log
+from trioetcd.tools.backup.changelog import ChangelogEntry, Query, read_log
 from trioetcd.tools.backup.continuity import breaks
 from trioetcd.tools.backup.generation import Archive, Generation
 from trioetcd.tools.backup.selection import describe_kept
@@ -141,7 +141,7 @@ def log(archive: Archive, console: Console, *, key: str | None, global_write_out
         raise BackupError("\n  ".join(["the log is incomplete:", *map(str, problems)]))
 
 
-def _as_text(entry: Entry) -> str:
+def _as_text(entry: ChangelogEntry) -> str:
     keys = [entry.first_key] if entry.keys == 1 else [entry.first_key, entry.last_key]
     names = " to ".join(escape_line(key.decode(errors="surrogateescape")) for key in keys)
     time = format_time(entry.time_ms) if entry.time_ms else "time unknown"
@@ -149,7 +149,7 @@ def _as_text(entry: Entry) -> str:
     return f"{entry.revision:>10}  {time:24}  {entry.operation:6}  {count:10}  {names}"
 
 
-def _as_json(entry: Entry) -> str:
+def _as_json(entry: ChangelogEntry) -> str:
     row: dict[str, object] = {
         "generation": entry.generation,
         "revision": entry.revision,

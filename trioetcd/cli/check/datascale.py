@@ -12,7 +12,7 @@ from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit
 from trioetcd.cli.ctl.member_metrics import read_metrics
-from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.ctl.progress import StatusLine
 from trioetcd.client import EtcdError
 from trioetcd.tools.pages import UNREADABLE
 from trioetcd.util.terminal import escape_line
@@ -82,7 +82,7 @@ async def _write(call: Invocation, prefix: bytes, scale: _Scale) -> list[str]:
     errors: list[str] = []
     random = Random()  # noqa: S311 # only for test keys
     numbers = iter(range(scale.keys))
-    progress = Progress()
+    progress = StatusLine()
 
     async def write() -> None:
         for number in numbers:

@@ -13,7 +13,7 @@ from trioetcd.cli.check.load import LOAD, LOAD_NAMES, clean_up, refuse_used_pref
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, unbounded
 from trioetcd.cli.ctl.exits import Exit
-from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.ctl.progress import StatusLine
 from trioetcd.client import EtcdError
 from trioetcd.util.terminal import escape_line
 
@@ -71,7 +71,7 @@ class _Writer:
         """Run the workload and return the elapsed seconds."""
         started = trio.current_time()
         free = trio.Semaphore(self._load.clients)
-        progress = Progress()
+        progress = StatusLine()
         async with trio.open_nursery() as nursery:
             for number in range(_SECONDS * self._load.puts_per_second):
                 await trio.sleep_until(started + number / self._load.puts_per_second)

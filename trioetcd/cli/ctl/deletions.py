@@ -13,7 +13,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.output.simple import hex_text
-from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.ctl.progress import StatusLine
 from trioetcd.client.batches import granted_ttls, is_lock
 from trioetcd.client.blocks import background
 from trioetcd.tools.keys.lines import bytes_field, count_keys
@@ -26,7 +26,7 @@ class Search:
     """Shows progress by the clock, because the server sends nothing while it scans revisions without deletions."""
 
     def __init__(self, count: Callable[[], int] | None = None) -> None:
-        self.progress = Progress()
+        self.progress = StatusLine()
         self.found = 0
         self._count = count or (lambda: self.found)
 

@@ -9,7 +9,7 @@ import trio
 _INTERVAL_SECONDS: Final = 0.2
 
 
-class Progress:
+class StatusLine:
     """A status line on stderr that is updated in place. It is disabled unless stderr is a terminal."""
 
     def __init__(self) -> None:

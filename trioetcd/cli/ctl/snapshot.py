@@ -20,7 +20,7 @@ import trio
 from trioetcd.cli.ctl.arguments import command
 from trioetcd.cli.ctl.command import Invocation, timeout_reason, unbounded
 from trioetcd.cli.ctl.exits import Exit, Refusal, bad_arguments
-from trioetcd.cli.ctl.progress import Progress
+from trioetcd.cli.ctl.progress import StatusLine
 from trioetcd.cli.ctl.settings import Duration
 from trioetcd.cli.file_argument import file_path
 from trioetcd.cli.metrics_option import metrics_option
@@ -239,7 +239,7 @@ async def _receive[T](call: Invocation, file: BufferedIOBase, check: Callable[[]
 async def _download(client: Client, file: BufferedIOBase) -> str:
     """Download and verify a snapshot, and return the version that the server reports."""
     digest, tail, size = hashlib.sha256(), b"", 0
-    progress = Progress()
+    progress = StatusLine()
     output = trio.wrap_file(file)
     try:
         async with client.snapshot() as pieces:

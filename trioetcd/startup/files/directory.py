@@ -43,7 +43,7 @@ from trioetcd.startup.files.ownership import (
     lock_wal,
     write_owner,
 )
-from trioetcd.startup.rules.decision import Action, Directory, Refusal
+from trioetcd.startup.rules.decision import Action, Directory, StartRefusal
 from trioetcd.startup.rules.joining import Joining, peer_urls_to_query
 from trioetcd.startup.rules.marks import clear_mark, read_directory_id, read_mark, write_directory_id, write_mark
 from trioetcd.storage.disk.filesystem import (
@@ -126,7 +126,7 @@ class DataDirectory:
                     make_engine(self._config, self._environment, stack)
                 self._check_wal_writable(stack)
 
-    def refuse(self, refusal: Refusal) -> NoReturn:
+    def refuse(self, refusal: StartRefusal) -> NoReturn:
         if refusal.mark is not None and self._files is not None:
             self.mark(refusal.mark, _last_index(self._files))
         if refusal.spends_force:

@@ -13,8 +13,8 @@ from trioetcd.peer.identity.meetings import visiting
 from trioetcd.startup.rules.decision import (
     Decision,
     Directory,
-    Refusal,
     Replacing,
+    StartRefusal,
     counts_as_empty,
     decide,
     is_conclusive,
@@ -50,7 +50,7 @@ async def decide_start(
 ) -> Decision:
     """Call `decide`. Peer URLs are compared as text first, because host names may not be resolvable yet."""
     decision = decide(config, directory, peers, {})
-    is_unmatched = isinstance(decision, Refusal) or (isinstance(decision, Replacing) and decision.former is None)
+    is_unmatched = isinstance(decision, StartRefusal) or (isinstance(decision, Replacing) and decision.former is None)
     if not (is_unmatched and counts_as_empty(config, directory, peers)):
         return decision
     hosts = {host for peer in peers for host in hosts_to_resolve(config, peer.members)}

@@ -73,7 +73,7 @@ class Replacing(NamedTuple):
     peer_urls: tuple[str, ...]
 
 
-class Refusal(NamedTuple):
+class StartRefusal(NamedTuple):
     """`message` includes the remedy. `mark` is a reason to store, and `spends_force` disables --force-new-cluster."""
 
     message: str
@@ -81,7 +81,7 @@ class Refusal(NamedTuple):
     spends_force: bool = False
 
 
-type Decision = Action | Joining | Replacing | Refusal
+type Decision = Action | Joining | Replacing | StartRefusal
 
 
 def urls_to_ask(config: MemberConfig, directory: Directory | None) -> list[str]:
@@ -136,7 +136,7 @@ def decide(
     try:
         decision = _decide_without_data(config, [one for one in peers if one.members], addresses)
     except StartRefused as refusal:
-        return Refusal(message_of(refusal))
+        return StartRefusal(message_of(refusal))
     cluster_id = compute_cluster_id(one.id for one in initial_members(config))
     is_founded = decision is Action.FOUND and directory is not None and directory.own.cluster_id == cluster_id
     return Action.RESTART if is_founded else decision
@@ -171,10 +171,10 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
     if directory.mark is not None and not (directory.is_blank and any(peer.claim != BLANK for peer in peers)):
         listings = [one.lists_machine_of(own) for one in peers if one.has_quorum]
         is_listed = any(listings) if listings else not shows_eviction(directory.mark)
-        return Refusal(explain_stop(config, directory.mark, is_listed=is_listed))
+        return StartRefusal(explain_stop(config, directory.mark, is_listed=is_listed))
     if (other := owner_of_flags(config, own.member_id, own.members)) is not None:
         name = next(one.name for one in own.members if one.id == own.member_id)
-        return Refusal(
+        return StartRefusal(
             advise(
                 "{config.data_dir} is the data directory of member {own.member_id:x} ({name}), but the flags are those "
                 "of member {other.id:x} ({other.name})[: ]give it its own directory[; ]or, {replace}",
@@ -189,7 +189,7 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
         return Action.RESTART  # its side serves with or without it
     for stop in filter(None, (judge_start(own, peer) for peer in peers)):
         message = explain_stop(config, stop.reason, is_listed=stop.is_listed)
-        return Refusal(message, stop.reason if stop.is_proven else None)
+        return StartRefusal(message, stop.reason if stop.is_proven else None)
     return Action.RESTART
 
 
@@ -204,7 +204,7 @@ def _decide_force(config: MemberConfig, own: Statement, peers: Sequence[Statemen
     return Action.FORCE
 
 
-def _refuse_force(config: MemberConfig, cause: str, stop: Stop | None) -> Refusal:
+def _refuse_force(config: MemberConfig, cause: str, stop: Stop | None) -> StartRefusal:
     """A supervisor would repeat the force until the others lose their quorum for a moment, so the flag is spent."""
     mark = stop.reason if stop is not None and stop.is_proven else None
     otherwise = "Remove the flag to restart as before"
@@ -220,7 +220,7 @@ def _refuse_force(config: MemberConfig, cause: str, stop: Stop | None) -> Refusa
         otherwise=otherwise,
         command=command,
     )
-    return Refusal(message, mark, spends_force=True)
+    return StartRefusal(message, mark, spends_force=True)
 
 
 def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addresses: Addresses) -> Decision:

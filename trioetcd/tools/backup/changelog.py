@@ -27,7 +27,7 @@ class Query(NamedTuple):
         return earliest_ms <= self.until_ms and self.since_ms <= latest_ms
 
 
-class Entry(NamedTuple):
+class ChangelogEntry(NamedTuple):
     """The matching puts or deletions of one revision."""
 
     generation: int
@@ -42,7 +42,7 @@ class Entry(NamedTuple):
 
 def read_log(
     archive: Archive, query: Query, *, warn: Callable[[str], None], fail: Callable[[BackupError], None]
-) -> Iterator[Entry]:
+) -> Iterator[ChangelogEntry]:
     """Yield entries by generation and revision. `warn` is told about gaps, and `fail` about files that were skipped."""
     generations = []
     for number, found in archive.open_each(archive.numbers()):
@@ -140,10 +140,10 @@ def _only_releases(revision: Revision, query: Query, locks: set[bytes]) -> bool:
     return is_harmless
 
 
-def _entries(generation: int, time_ms: int, revision: Revision, query: Query) -> Iterator[Entry]:
+def _entries(generation: int, time_ms: int, revision: Revision, query: Query) -> Iterator[ChangelogEntry]:
     deleted = [key for op in revision.ops if isinstance(op, Delete) for key in op.keys if query.matches(key)]
     if deleted:
-        yield Entry(generation, revision.number, time_ms, "delete", len(deleted), min(deleted), max(deleted))
+        yield ChangelogEntry(generation, revision.number, time_ms, "delete", len(deleted), min(deleted), max(deleted))
     put = [op.key for op in revision.ops if not isinstance(op, Delete) and query.matches(op.key)]
     if put and not query.is_deletions_only:
-        yield Entry(generation, revision.number, time_ms, "put", len(put), min(put), max(put))
+        yield ChangelogEntry(generation, revision.number, time_ms, "put", len(put), min(put), max(put))

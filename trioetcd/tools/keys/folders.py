@@ -12,17 +12,17 @@ _PAGE_KEYS_MIN: Final = 100
 _PAGE_KEYS_MAX: Final = 3200
 
 
-class Entry(NamedTuple):
+class FolderEntry(NamedTuple):
     """A key, or the prefix that all keys of a folder share."""
 
     name: bytes
     is_folder: bool
 
 
-def entry_of(key: bytes, prefix: bytes) -> Entry:
+def entry_of(key: bytes, prefix: bytes) -> FolderEntry:
     """Return the entry under `prefix` that has `key`. A slash right after the prefix is part of the entry's name."""
     end = key.find(b"/", len(prefix) + 1)
-    return Entry(key, is_folder=False) if end < 0 else Entry(key[: end + 1], is_folder=True)
+    return FolderEntry(key, is_folder=False) if end < 0 else FolderEntry(key[: end + 1], is_folder=True)
 
 
 class Listing:
@@ -42,9 +42,9 @@ class Listing:
         self._paging = Paging()
         self.revision = 0
 
-    async def next_page(self) -> list[Entry]:
+    async def next_page(self) -> list[FolderEntry]:
         """Return further entries, or none after the last. Raises `EtcdError`."""
-        entries: list[Entry] = []
+        entries: list[FolderEntry] = []
         while not entries and (request := self._request) is not None:
             page = await self._call(request)
             if not self.revision and page.header is not None:
@@ -55,7 +55,7 @@ class Listing:
         return entries
 
 
-def _after(last: Entry, limit: int) -> tuple[bytes, int]:
+def _after(last: FolderEntry, limit: int) -> tuple[bytes, int]:
     """Return the next page's start and limit. Pages grow while they end with a key, because none is then skipped."""
     if last.is_folder:
         return prefix_end(last.name), _PAGE_KEYS_MIN

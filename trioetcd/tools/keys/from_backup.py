@@ -48,7 +48,7 @@ class SavedKeys:
         return (line for line in read_lines(map(bytes.decode, self._file)) if isinstance(line, KeyLine))
 
 
-class State(Enum):
+class KeyState(Enum):
     """How a key in the cluster compares with the backup. Values and leases are compared."""
 
     MISSING = "missing"
@@ -61,7 +61,7 @@ class State(Enum):
 @dataclass
 class Plan:
     saved: SavedKeys
-    counts: Counter[State | Outcome] = field(default_factory=Counter)
+    counts: Counter[KeyState | Outcome] = field(default_factory=Counter)
     """A key to write counts with its state and its outcome, and one that the rules omit only with its outcome."""
     writes: dict[bytes, int] = field(default_factory=dict)
     """The keys to write, and their modification revisions in the cluster, which are 0 for missing keys."""
@@ -72,18 +72,20 @@ class Plan:
 
 
 async def make_plan(
-    client: Client, saved: SavedKeys, *, overwrites: bool, show: Callable[[State | Outcome, bytes], None]
+    client: Client, saved: SavedKeys, *, overwrites: bool, show: Callable[[KeyState | Outcome, bytes], None]
 ) -> Plan:
     """Compare the cluster with `saved`, and pass each key of either to `show`."""
     plan, live = Plan(saved), await granted_ttls(client, saved.rules.ttls)
     async with aclosing(_side_by_side(client, saved)) as pairs:
         async for old, current in pairs:
-            state: State | Outcome = State.MISSING
+            state: KeyState | Outcome = KeyState.MISSING
             if old is None:
-                state = State.ADDED
+                state = KeyState.ADDED
             elif current.mod_revision:
-                state = State.EQUAL if (old.value, old.lease) == (current.value, current.lease) else State.DIFFERENT
-            if old is not None and (state is State.MISSING or (state is State.DIFFERENT and overwrites)):
+                state = (
+                    KeyState.EQUAL if (old.value, old.lease) == (current.value, current.lease) else KeyState.DIFFERENT
+                )
+            if old is not None and (state is KeyState.MISSING or (state is KeyState.DIFFERENT and overwrites)):
                 if (outcome := saved.rules.decide(old, has_ended=old.lease not in live)) in WRITES:
                     plan.writes[old.key] = current.mod_revision
                     plan.counts[outcome] += 1
