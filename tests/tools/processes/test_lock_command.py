@@ -268,6 +268,7 @@ def test_a_cleanup_continues_if_the_notice_cannot_be_written(server: MemoryServe
         ("etcdctl", "l --endpoints={} -- sh record --ttl=30", "--ttl=30"),
         ("trioetcd", "--endpoints={} l -- sh record --password=secret", "--password=secret"),
         ("trioetcd", "--endpoints={} l sh record -w --other --help", "-w --other --help"),
+        ("trioetcd", "--endpoints={} l sh record --limit web", "--limit web"),
     ],
 )
 def test_a_flag_after_the_command(server: MemoryServer, program: str, words: str, arguments: str) -> None:
