@@ -1,5 +1,6 @@
 """A private copy may be partial, stale or shared, and must neither lose a key nor bring back a wrong one."""
 
+import json
 import re
 import shutil
 
@@ -134,3 +135,56 @@ async def test_the_output_of_a_failed_export_is_not_taken_for_complete(autojump_
         assert (bool(export.exit_code), result.exit_code, await contents(world.root)) == (True, 1, {})
         await world.succeed(f"import '{re.search(r'are in (.+)', result.stderr)[1]}'")
         assert [*await contents(world.root)] == [*KEYS][:100]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_a_compaction_that_may_hide_a_later_deletion_is_reported(autojump_clock, monkeypatch, is_compacted):
+    async def read_and_compact(plan, saved, read=Undo.read):
+        file = await read(plan, saved)
+        if is_compacted:
+            await compact_all(world.root)
+        return file
+
+    async with open_world() as world:
+        await put_all(world.root, {"a": "v", "b": "v"})
+        revision = await delete(world.root)
+        await world.root.put("b", "again")
+        await world.root.delete("b")
+        monkeypatch.setattr(Undo, "read", read_and_compact)
+        result = await world.run(f"undo {revision}")
+        assert (result.exit_code, b"b" in await contents(world.root)) == (0, is_compacted)
+        assert (f"revisions {revision + 1}..{revision + 2} were compacted" in result.stderr) == is_compacted
+
+
+async def stop_before_an_overwrite(world):
+    """Return the command that continues from its file, and that file."""
+    await world.root.put("k", "old")
+    line = f"undo {(await world.root.put('k', 'wrong')).header.revision} --overwrites"
+    await world.root.call(FULL)
+    await world.run(f"{line} --command-timeout 3s")
+    await world.root.call(NOT_FULL)
+    (file,) = world.temporary.iterdir()
+    return f"{line} --saved '{file}'", file
+
+
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize(
+    "edit",
+    [lambda text: f"\ufeff{text.strip()}\r\n", lambda text: json.dumps(json.loads(text), separators=(",", ":"))],
+    ids=["notepad", "jq"],
+)
+async def test_a_saved_file_that_was_edited_keeps_its_guards_and_marks(autojump_clock, edit):
+    async with open_world() as world:
+        line, file = await stop_before_an_overwrite(world)
+        file.write_bytes(edited := edit(file.read_text()).encode())
+        await world.succeed(line)
+        assert (await contents(world.root), file.read_bytes()) == ({b"k": b"old"}, edited.replace(b'"-', b'"k'))
+
+
+async def test_a_saved_file_that_is_not_utf_8_is_refused_clearly(autojump_clock):
+    async with open_world() as world:
+        line, file = await stop_before_an_overwrite(world)
+        file.write_text(file.read_text(), encoding="utf-16")
+        result = await world.run(line)
+        assert (result.exit_code, result.stderr) == (3, f"Error: {file} is not UTF-8; save it as UTF-8\n")
