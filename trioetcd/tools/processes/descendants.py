@@ -118,7 +118,7 @@ class Group:
         self._leader = leader
         self._zombies: list[Process] = []
 
-    def exists(self) -> bool:
+    def has_members(self) -> bool:
         """Once this is False, the group must not be signaled, because its ID can be reused."""
         self._leader.poll()
         try:
@@ -131,7 +131,7 @@ class Group:
 
     async def running(self) -> list[Process]:
         """Return the whole group under its negated ID, with which kill(2) reaches every member at once."""
-        if not self.exists():
+        if not self.has_members():
             return []
         members = [one for one in await trio.to_thread.run_sync(_read_table) if one.group == self._leader.pid]
         # A container may have no `init` that removes zombies. One may have forked after the listing, so it counts once.

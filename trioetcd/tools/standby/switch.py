@@ -34,7 +34,7 @@ class Switch:
                 await self.stop()
         if status:
             raise PromotionFailed(f"the --switch command exited with status {status}")
-        if not group.exists():
+        if not group.has_members():
             self._group = None
 
     async def stop(self) -> None:
