@@ -98,6 +98,13 @@ MESSAGE_REFUSALS = [
     ({"X-Server-From": "9"}, 403, b"cannot process message from removed member"),
     ({"X-Server-From": "7", "X-PeerURLs": None}, 404, b"error sender not found"),
     ({"X-Server-From": "7", "X-PeerURLs": "gopher://x:1,http://y:port"}, 404, b"error sender not found"),
+    # Repeating a lost write is safe only if every leader keeps forwarded proposals in order, and old releases do not.
+    # A lagging member also follows a leader that it does not know yet, such as member 7.
+    *(
+        ({"X-Server-From": sender, "X-Release": release}, 412, too_old(f"member {sender}", named).encode())
+        for sender in ("2", "7")
+        for release, named in ((None, "1.6.0 or earlier"), ("unknown", "1.6.0 or earlier"), ("2.0.0", "2.0.0"))
+    ),
 ]
 
 
