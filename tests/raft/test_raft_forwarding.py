@@ -7,7 +7,7 @@ from trioetcd.raft import ConfState, Entry, Message, MessageType, ProposalDroppe
 
 THREE = ConfState(voters=(1, 2, 3))
 UNNUMBERED = Message(MessageType.PROP, to=1, from_=3, entries=(Entry(0, 0, data=b"x"),))
-"""As releases before 0.4.0 send it: without a term or a number."""
+"""As etcd sends it: without a term or a number."""
 
 
 @pytest.fixture
@@ -64,15 +64,6 @@ def test_a_heartbeat_raises_the_next_number_but_never_lowers_it(lowest: int, exp
     member = TestMember(2, THREE, first_forward_number=70)
     member.step(heartbeat(term=1, lowest=lowest))
     assert forward(member, b"x").index == expected
-
-
-def test_a_follower_relies_on_the_order_only_in_a_term_whose_leader_checks_numbers() -> None:
-    member = TestMember(2, THREE)
-    ordered_terms = []
-    for term, lowest in ((1, 0), (2, 1), (3, 0), (4, 9)):
-        member.step(heartbeat(term=term, lowest=lowest))
-        ordered_terms.append(member.node.ordered_term)
-    assert ordered_terms == [0, 2, 2, 4]
 
 
 # -- the leader -------------------------------------------------------------------------------------------------

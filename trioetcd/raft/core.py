@@ -61,7 +61,6 @@ class Core:
         self.uncommitted_size = 0  # proposals: payload that this leader appended and has not applied, an estimate
         self.next_forward = config.first_forward_number  # forwarding: the next proposal's number; 0 if not numbered
         self.last_forwards: dict[int, int] = {}  # forwarding: the number that this leader last appended, by sender
-        self.ordered_term = 0  # forwarding: the latest term whose leader reported that it checks numbers
         self.read_queue = ReadQueue()  # reads: waiting for a quorum's confirmation
         self.reads_before_commit: list[Message] = []  # reads: waiting for the first commit of the term
         self.read_quorum: dict[int, bool] = {}  # reads: members that confirmed this term's latest read

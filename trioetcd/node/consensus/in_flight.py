@@ -7,8 +7,8 @@ on this member applying every committed entry in order, and recognizing its own 
    its entry has term T. Terms never decrease along the log. Once an entry of a later term is applied, every committed
    entry of term T has been applied too.
 2. **A later batch.** A leader appends a member's batches in the order in which they were proposed. Once a batch is
-   applied, no earlier batch of the same term can follow it. This rule needs the leader's confirmation, because a peer
-   that cannot be dialed is admitted whatever its release (`peer/releases.py`), and one before 0.4.0 keeps no order.
+   applied, no earlier batch of the same term can follow it. Every release that is accepted as a peer keeps this order
+   (`peer/releases.py`).
 
 A snapshot replaces entries that this member never sees. A batch that was in flight then may already have been applied,
 so when either rule fires, its outcome is unknown and its writes must not be repeated.
@@ -45,7 +45,6 @@ class InFlight:
         self._uncertain: set[int] = set()  # IDs of the batches that were in flight at the latest snapshot install
         self.size_bytes = 0  # of the batches' data
         self.costs: dict[Client, int] = {}  # the sum of the batches' costs, without zeros
-        self.ordered_term = 0  # the latest term whose leader is known to keep forwarded batches in order
 
     def __iter__(self) -> Iterator[Batch]:
         return iter(self._batches.values())
@@ -90,10 +89,9 @@ class InFlight:
 
     def lost_before_batch(self, applied_id: int) -> list[Batch]:
         """Return the batches that are lost because a later one, which is still listed here, was applied (rule 2)."""
-        applied = self._batches.get(applied_id)
-        if applied is None or applied.term != self.ordered_term:
+        if applied_id not in self._batches or applied_id == next(iter(self._batches)):
             return []
-        return list(takewhile(lambda batch: batch is not applied, self))
+        return list(takewhile(lambda batch: batch.id != applied_id, self))
 
     def note_snapshot(self) -> None:
         self._uncertain = set(self._batches)
@@ -101,9 +99,9 @@ class InFlight:
     def may_have_been_applied(self, lost: Batch) -> bool:
         return lost.id in self._uncertain
 
-    def needs_probe(self, term: int, proposed_before: float) -> bool:
+    def needs_probe(self, proposed_before: float) -> bool:
         """Return whether the newest batch is overdue, and rule 2 could prove it lost if another one followed it."""
         newest = next(reversed(self._batches.values()), None)
-        if newest is None or term != self.ordered_term or newest.proposed_at > proposed_before:
+        if newest is None or newest.proposed_at > proposed_before:
             return False
         return any(batch.waiters for batch in self)
