@@ -14,7 +14,7 @@ from trioetcd.config.errors import (
     how_to_replace,
     with_service_stop,
 )
-from trioetcd.config.member import HttpEngine, InitialMember, LogConfig, MemberConfig, parse_initial_cluster
+from trioetcd.config.member import InitialMember, LogConfig, MemberConfig, parse_initial_cluster
 from trioetcd.config.url import (
     SCHEMES_OF_PATHS,
     SCHEMES_OF_TLS,
@@ -32,7 +32,6 @@ __all__ = [
     "SCHEMES_OF_PATHS",
     "SCHEMES_OF_TLS",
     "ConfigError",
-    "HttpEngine",
     "InitialMember",
     "LogConfig",
     "MemberConfig",

@@ -58,7 +58,6 @@ the other removed flags only on the command line, because old files and environm
 IGNORED: Final = tuple(
     _row(Support.IGNORED, *row)
     for row in (
-        ("http-engine", "auto", "HTTP/1.1 is always parsed with h11."),
         ("backend-bbolt-freelist-type", "map", _BBOLT),
         ("backend-batch-interval", "0s", "Database writes are batched automatically."),
         ("backend-batch-limit", "0", "Database writes are batched automatically."),
