@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from trio.testing import memory_stream_pair
@@ -19,7 +19,6 @@ from trioetcd.api.errors import HTTP_STATUS, ApiError
 from trioetcd.client import Client, Endpoint, connect
 from trioetcd.net.http11 import ClientGone, NotHttp, Request, ServerConnection
 
-T = TypeVar("T")
 JSON = [(b"Content-Type", b"application/json")]
 TRANSPORT = "json"
 ENDPOINTS = ["http://one:2379", "http://two:2379", "three:2379"]
@@ -39,7 +38,7 @@ class Call:
         self.headers = request.headers
         self._connection = connection
 
-    async def read(self, cls: type[T]) -> T:
+    async def read[T](self, cls: type[T]) -> T:
         return json_codec.decode(cls, await self._connection.read_body(1 << 20))
 
     async def answer(self, message: object) -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 import trio
 
@@ -20,7 +19,6 @@ from trioetcd.net.http2 import (
     encode_block,
 )
 
-T = TypeVar("T")
 PATHS = {rpc.grpc_path.encode(): rpc.http_paths[0] for rpc in RPCS if rpc.http_paths}
 NAMES = {b"token": b"authorization", b"hasleader": b"grpc-metadata-hasleader"}
 
@@ -39,7 +37,7 @@ class GrpcCall:
         self._stream = stream
         self._has_begun = False
 
-    async def read(self, cls: type[T]) -> T:
+    async def read[T](self, cls: type[T]) -> T:
         await trio.lowlevel.checkpoint()
         return proto_codec.decode(cls, self._stream.body[5:])
 

@@ -40,7 +40,7 @@ def test_every_block_is_listed():
         f"{owner.lower()}.{name}"
         for owner in wrappers.CLASSES
         for name, method in inspect.getmembers(getattr(aio, owner), inspect.isfunction)
-        if not name.startswith("_") and "ContextManager" in method.__annotations__.get("return", "")
+        if not name.startswith("_") and "ContextManager" in str(inspect.signature(method).return_annotation)
     }
 
 

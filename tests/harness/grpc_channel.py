@@ -1,7 +1,6 @@
 """A small gRPC caller over any Trio stream, which shares no HTTP/2 code with trioetcd."""
 
 import math
-from typing import TypeVar
 
 import h2.connection
 import h2.events
@@ -9,8 +8,6 @@ import h2.settings
 import trio
 
 from trioetcd.api import proto_codec
-
-T = TypeVar("T")
 
 _WINDOW_BYTES = 1 << 30
 _FRAME_BYTES = 16 << 10
@@ -32,7 +29,7 @@ class Call:
             self._channel.h2.send_data(self._number, data[start:end], end_stream=is_last and end >= len(data))
         self._channel.flush()
 
-    async def receive(self, kind: type[T]) -> T:
+    async def receive[T](self, kind: type[T]) -> T:
         while len(self._buffer) < (end := 5 + int.from_bytes(self._buffer[1:5])):
             event = await self._received.receive()
             if isinstance(event, h2.events.DataReceived):
@@ -75,7 +72,7 @@ class Channel:
         call = self._calls[number] = Call(self, number)
         return call
 
-    async def call(self, method: str, request: object, kind: type[T]) -> T:
+    async def call[T](self, method: str, request: object, kind: type[T]) -> T:
         # A deadline's remaining time differs from call to call, so header compression cannot index it.
         call = self.open(method, ("grpc-timeout", f"{9_999_000 + len(self._calls) % 997}u"))
         call.send(request, is_last=True)

@@ -20,9 +20,8 @@ from dataclasses import dataclass
 from importlib import import_module
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 PATIENCE_SECONDS = 60
 """Only a failing test waits this long."""
 _POLL_SECONDS = 0.01
@@ -76,7 +75,7 @@ class Process:
         assert "Traceback" not in self.stderr, str(self)
         return self.stdout
 
-    def until(self, look: Callable[[], T]) -> T:
+    def until[T](self, look: Callable[[], T]) -> T:
         """Like `eventually`, but fail as soon as the process exits without a result."""
 
         def look_while_running() -> T:

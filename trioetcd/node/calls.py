@@ -6,7 +6,7 @@ loop iterations and a deep await chain. `run_two_steps` runs the same two steps 
 """
 
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, Never, Protocol, TypeVar, cast
+from typing import NamedTuple, Never, Protocol, cast
 
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -54,10 +54,6 @@ class CallContext(NamedTuple):
 
 ANYONE = CallContext()
 
-Request_contra = TypeVar("Request_contra", contravariant=True)
-Result_contra = TypeVar("Result_contra", contravariant=True)
-Response_co = TypeVar("Response_co", covariant=True)
-
 
 class WouldBlock(Exception):
     """The call cannot run inline and has had no effect. Use the async method instead."""
@@ -69,22 +65,20 @@ class Deferred(NamedTuple):
     resume: Callable[[], Awaitable[object]]
 
 
-class Begin(Protocol[Request_contra]):
+class Begin[Request](Protocol):
     """The step before the wait, such as `KvService.begin_txn`. `node/service/registry.py` lists them all."""
 
-    def __call__(self, request: Request_contra, context: CallContext, waiter: Waiter, /) -> bool:
+    def __call__(self, request: Request, context: CallContext, waiter: Waiter, /) -> bool:
         """Return True if `waiter` will receive a result, or False if the call can finish now, with None as its result.
 
         May raise `ApiError` or `WouldBlock`.
         """
 
 
-class Finish(Protocol[Request_contra, Result_contra, Response_co]):
+class Finish[Request, Result, Response](Protocol):
     """The step after the wait, such as `KvService.finish_txn`."""
 
-    def __call__(
-        self, request: Request_contra, context: CallContext, result: Result_contra, /
-    ) -> Response_co | Deferred:
+    def __call__(self, request: Request, context: CallContext, result: Result, /) -> Response | Deferred:
         """Build the response from the result that the waiter received. May raise `ApiError`."""
 
 
@@ -100,17 +94,17 @@ class TwoSteps(NamedTuple):
         return cls(cast("Begin[object]", begin), cast("Finish[object, object, object]", finish))
 
 
-async def run_two_steps[Request_contra, Result_contra, Response_co](
-    begin: Begin[Request_contra],
-    finish: Finish[Request_contra, Result_contra, Response_co],
-    request: Request_contra,
+async def run_two_steps[Request, Result, Response](
+    begin: Begin[Request],
+    finish: Finish[Request, Result, Response],
+    request: Request,
     context: CallContext,
-) -> Response_co:
+) -> Response:
     """Run both steps, waiting in between. A write may still be applied after cancellation."""
     parked = Parked()
     result = await parked.wait() if begin(request, context, parked) else None
     response = finish(request, context, result)  # type: ignore[arg-type] # `begin` determines the type
-    return cast("Response_co", await response.resume()) if isinstance(response, Deferred) else response
+    return cast("Response", await response.resume()) if isinstance(response, Deferred) else response
 
 
 def peer_urls_of(request: m.MemberAddRequest) -> tuple[str, ...]:

@@ -8,8 +8,7 @@ from trioetcd.production.cgroups import CGROUPS, MEMBERSHIP, groups_of
 
 def is_processor_scarce() -> bool:
     """Return whether the process is limited to one CPU or has a CPU quota."""
-    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-    return count == 1 or has_quota()
+    return os.process_cpu_count() == 1 or has_quota()
 
 
 def has_quota(*, membership: Path = MEMBERSHIP, cgroups: Path = CGROUPS) -> bool:

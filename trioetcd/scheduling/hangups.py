@@ -22,11 +22,8 @@ _client: Final[ContextVar[tuple[trio.lowlevel.Task, Callable[[], bool]]]] = Cont
 @contextmanager
 def serving_client(has_hung_up: Callable[[], bool]) -> Iterator[None]:
     """Attribute the current task's writes to a client. Tasks that it starts are not affected."""
-    token = _client.set((trio.lowlevel.current_task(), has_hung_up))
-    try:
+    with _client.set((trio.lowlevel.current_task(), has_hung_up)):
         yield
-    finally:
-        _client.reset(token)
 
 
 def client_has_hung_up(task: trio.lowlevel.Task) -> bool:

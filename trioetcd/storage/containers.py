@@ -11,7 +11,7 @@ it (30 ms for 800,000 keys). `PyObject_GC_UnTrack` hides such a list from the co
 import ctypes
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, chain, islice, repeat
+from itertools import accumulate, batched, chain, repeat
 from typing import Final
 
 from trioetcd.scheduling.slicing import Slices
@@ -279,13 +279,12 @@ def sort_in_slices(keys: Iterable[bytes], lasts: Sequence[bytes], keys_max: int)
     than twice as fast as merging sorted runs.
     """
     groups: list[list[bytes]] = [[] for _ in range(len(lasts) + 1)]
-    left = iter(keys)
-    while run := list(islice(left, keys_max)):
-        for key in run:
+    for part in batched(keys, keys_max, strict=False):
+        for key in part:
             groups[bisect_left(lasts, key)].append(key)
         yield
     ordered = SortedKeys()
-    run = []
+    run: list[bytes] = []
     for group in groups:
         group.sort()
         run += group

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import trio
@@ -32,9 +32,6 @@ ELECTION_SECONDS = 1.0
 SLACK_SECONDS = 3.0
 
 
-T = TypeVar("T")
-
-
 class World:
     """A cluster, and the lease violations found in it."""
 
@@ -43,7 +40,7 @@ class World:
         self.random = random
         self.wrong: list[str] = []
 
-    async def ask(self, call: Callable[[Client], Awaitable[T]]) -> T | None:
+    async def ask[T](self, call: Callable[[Client], Awaitable[T]]) -> T | None:
         """Return a random member's response, or None if it returned an error or was killed."""
         with suppress(EtcdError), trio.move_on_after(CALL_SECONDS):
             if running := self.cluster.running:

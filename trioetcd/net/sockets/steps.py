@@ -36,13 +36,10 @@ _timer: Final[ContextVar[_Timer | None]] = ContextVar("step timer", default=None
 def step_timeout(seconds: float, first_step: str, *, lookup_seconds: float = LOOKUP_SECONDS) -> Iterator[None]:
     """Raise `TimeoutError` if a step of the block takes longer than `seconds`, or a lookup longer than both limits."""
     timer = _Timer(step_seconds=seconds, lookup_seconds=max(seconds, lookup_seconds))
-    token = _timer.set(timer)
-    try:
+    with _timer.set(timer):
         begin_step(first_step)
         with timer.scope:
             yield
-    finally:
-        _timer.reset(token)
     if timer.scope.cancelled_caught:
         raise TimeoutError(timer.message)
 

@@ -1,6 +1,7 @@
 """Lets the calls that a member forwards to the leader share HTTP requests."""
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from itertools import batched
 from typing import Final, cast
 
 import trio
@@ -58,8 +59,8 @@ class Batcher[K: Hashable, V]:
 
         if len(items) > _REQUEST_ITEMS_MAX:
             async with trio.open_nursery() as nursery:
-                for start in range(0, len(items), _REQUEST_ITEMS_MAX):
-                    nursery.start_soon(send, items[start : start + _REQUEST_ITEMS_MAX])
+                for part in batched(items, _REQUEST_ITEMS_MAX, strict=False):
+                    nursery.start_soon(send, part)
         elif items:
             await send(items)
         for _, parked in waiting:
