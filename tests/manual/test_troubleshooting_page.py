@@ -28,7 +28,7 @@ def templates() -> str:
             if isinstance(node, ast.JoinedStr):
                 found.append("".join(part.value if isinstance(part, ast.Constant) else "…" for part in node.values))
             elif isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in docstrings:
-                found += [node.value, re.sub(r"\[([^]]*)\]", r"\1", node.value)]  # `advise` drops the brackets
+                found.append(node.value)
     return "\n".join(found)
 
 

@@ -1,6 +1,6 @@
-"""Messages that read as one sentence in a log, and as a list of steps on a terminal.
+"""Messages that have a cause and a list of steps. They read as one sentence in a log, and as a list on a terminal.
 
-    advise("{path} is damaged[: ]stop the member[, then ]run `mv {path} old`", path="a")
+    advise("a is damaged", then(": ", "stop the member"), then(", then ", "run ", Command("mv a old")))
 
     as a string    a is damaged: stop the member, then run `mv a old`
     as lines       a is damaged
@@ -8,54 +8,45 @@
                      Run this command:
                        mv a old
 
-Square brackets start a step, and hold the words that join it to the sentence. Backticks enclose a command. In a
-command, a bar precedes any arguments that it needs on a line of its own, but that the sentence leaves out. Only the
-template has this syntax. Splitting the finished sentence instead would let a path or a peer's name pose as a step.
+No text is ever parsed, so a path or a peer's name cannot pose as a step.
 """
 
-import re
-from collections.abc import Iterator
-from typing import Final, NamedTuple
-
-_SYNTAX: Final = re.compile(r"(\[[^]]*\]|`[^`]*`|\{\w+\})")
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 
-class _Joint(NamedTuple):
+class Command(NamedTuple):
+    """A command to run. The sentence leaves out `arguments`, which it needs only on a line of its own."""
+
     text: str
+    arguments: str = ""
 
 
-class _Command(NamedTuple):
-    text: str
-    arguments: str
+type Words = tuple[str | Command, ...]
 
 
-type _Part = str | _Joint | _Command
+class Step(NamedTuple):
+    joint: str
+    """The punctuation and words that join this step to the sentence. The list of steps leaves them out."""
+    words: Words
 
 
 class Advice(str):
-    """A message that knows its steps. Any operation on it gives a plain string, so extend it only with `advise`."""
+    """The sentence, with its parts. Any operation on it gives a plain string, so extend it only with `advise`."""
 
-    __slots__ = ("parts",)
-    parts: tuple[_Part, ...]
+    __slots__ = ("cause", "steps")
+    cause: Words
+    steps: tuple[Step, ...]
 
 
-def advise(template: str, /, **values: object) -> Advice:
-    """Format a template as `str.format` does. A value that is an `Advice`, or an error with one, keeps its steps."""
-    parts: list[_Part] = []
-    for number, piece in enumerate(_SYNTAX.split(template)):
-        syntax, inside = piece[0] if number % 2 else "", piece[1:-1]
-        if syntax == "[":
-            parts.append(_Joint(inside))
-        elif syntax == "`":
-            command, _, arguments = inside.partition("|")
-            parts.append(_Command(command.format_map(values), arguments))
-        elif syntax == "{" and isinstance(nested := message_of(values[inside]), Advice):
-            parts += nested.parts
-        else:
-            parts.append(piece.format_map(values))
-    advice = Advice("".join(map(_in_sentence, parts)))
-    advice.parts = tuple(parts)
-    return advice
+def advise(*parts: str | Command | Exception) -> Advice:
+    """Concatenate the parts. One that is an `Advice`, or an error with one, keeps its steps."""
+    return _extended([Step("", ())], parts)
+
+
+def then(joint: str, *parts: str | Command | Exception) -> Advice:
+    """Return a part for `advise` that starts a new step."""
+    return _extended([Step("", ()), Step(joint, ())], parts)
 
 
 def message_of(value: object) -> str:
@@ -66,28 +57,30 @@ def message_of(value: object) -> str:
 
 def as_lines(message: str) -> list[str]:
     """Return the cause and the indented steps. A message with fewer than two steps stays as it is."""
-    groups: list[list[_Part]] = [[]]
-    for part in message.parts if isinstance(message, Advice) else ():
-        if isinstance(part, _Joint):
-            groups.append([])
-        elif part:
-            groups[-1].append(part)
-    cause, steps = groups[0], [*filter(None, groups[1:])]
-    if len(steps) <= 1:
+    if not isinstance(message, Advice) or len(steps := [one.words for one in message.steps if one.words]) <= 1:
         return [message]
-    return ["".join(map(_in_sentence, cause)), *(line for step in steps for line in _lines_of(step))]
+    return [_sentence(message.cause), *(line for words in steps for line in _lines_of(words))]
 
 
-def _lines_of(step: list[_Part]) -> Iterator[str]:
+def _extended(steps: list[Step], parts: Sequence[str | Command | Exception]) -> Advice:
+    """The first of `steps` holds the cause. Each part continues the last one, and may add others."""
+    for given in parts:
+        part = given if isinstance(given, Command) else message_of(given)
+        words, later = (part.cause, part.steps) if isinstance(part, Advice) else ((part,) if part else (), ())
+        steps[-1:] = [Step(steps[-1].joint, steps[-1].words + words), *later]
+    advice = Advice("".join(step.joint + _sentence(step.words) for step in steps))
+    advice.cause, advice.steps = steps[0].words, tuple(steps[1:])
+    return advice
+
+
+def _sentence(words: Words) -> str:
+    return "".join(f"`{one.text}`" if isinstance(one, Command) else one for one in words)
+
+
+def _lines_of(words: Words) -> Iterator[str]:
     """A step has one command to run. It only mentions any later one."""
-    command = next((part for part in step if isinstance(part, _Command)), None)
-    text = "".join("this command" if part is command else _in_sentence(part) for part in step)
+    command = next((one for one in words if isinstance(one, Command)), None)
+    text = _sentence(tuple("this command" if one is command else one for one in words))
     yield f"  {text[0].upper()}{text[1:]}{'.' if command is None else ':'}"
     if command is not None:
-        yield f"    {command.text}{command.arguments}"
-
-
-def _in_sentence(part: _Part) -> str:
-    if isinstance(part, _Command):
-        return f"`{part.text}`"
-    return part.text if isinstance(part, _Joint) else part
+        yield f"    {command.text} {command.arguments}" if command.arguments else f"    {command.text}"

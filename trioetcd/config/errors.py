@@ -8,10 +8,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 
 _WITHOUT_QUORUM = advise(
-    "if they have no quorum, stop them and run `trioetcd recover| DATA-DIR...` on their data directories instead"
+    "if they have no quorum, stop them and run ",
+    Command("trioetcd recover", "DATA-DIR..."),
+    " on their data directories instead",
 )
 
 
@@ -44,9 +46,7 @@ def unreadable(origin: object, path: Path, error: OSError) -> str:
 def how_to_replace(member: str, peer_urls: Iterable[str] = ("PEER-URL",)) -> str:
     """Return instructions for replacing a member whose data is lost or corrupt, without deleting anything."""
     return advise(
-        "if other members have the data: {steps}[ (]{otherwise}[)]",
-        steps=_replacing(member, peer_urls),
-        otherwise=_WITHOUT_QUORUM,
+        "if other members have the data: ", _replacing(member, peer_urls), then(" (", _WITHOUT_QUORUM), then(")")
     )
 
 
@@ -58,16 +58,19 @@ def how_to_rejoin(member: str, peer_urls: Sequence[str] = (), *, is_listed: bool
     peer_urls = peer_urls or ("PEER-URL",)
     add = shlex.join(["trioetcd", "member", "add", member, "--learner", "--peer-urls", ",".join(peer_urls)])
     if not is_listed:
-        first = advise("run `{add} --endpoints OTHER-MEMBER-URL` unless the others list it again[, then ]", add=add)
-        return advise(
-            "{steps}[ (]{otherwise}[)]", steps=_replacing(member, peer_urls, first), otherwise=_WITHOUT_QUORUM
+        first = advise(
+            "run ", Command(f"{add} --endpoints OTHER-MEMBER-URL"), " unless the others list it again", then(", then ")
         )
+        return advise(_replacing(member, peer_urls, first), then(" (", _WITHOUT_QUORUM), then(")"))
     return advise(
-        "{steps}[ (]if the others no longer list it, as after a force, first run `{add} --endpoints OTHER-MEMBER-URL`"
-        "[; ]{otherwise}[)]",
-        steps=_replacing(member, peer_urls),
-        add=add,
-        otherwise=_WITHOUT_QUORUM,
+        _replacing(member, peer_urls),
+        then(
+            " (",
+            "if the others no longer list it, as after a force, first run ",
+            Command(f"{add} --endpoints OTHER-MEMBER-URL"),
+        ),
+        then("; ", _WITHOUT_QUORUM),
+        then(")"),
     )
 
 
@@ -85,19 +88,20 @@ def with_service_stop(refusal: str) -> str:
     A stored mark is no exception, because its remedy leaves an empty directory for the supervisor to start on.
     """
     return advise(
-        "{refusal}[. ]If systemd or another supervisor restarts this member, stop the service first: a start while the "
-        "other members are down can create a second cluster",
-        refusal=refusal,
+        refusal,
+        then(
+            ". ",
+            "If systemd or another supervisor restarts this member, stop the service first: a start while the other "
+            "members are down can create a second cluster",
+        ),
     )
 
 
 def _replacing(member: str, peer_urls: Iterable[str], first: str = "") -> str:
     command = shlex.join(["trioetcd", "member", "replace", member, ",".join(peer_urls)])
     return advise(
-        "move its data directory aside (and its --wal-dir, if any)[, ]{first}run `{command} --endpoints "
-        "OTHER-MEMBER-URL`, and follow its instructions",
-        first=first,
-        command=command,
+        "move its data directory aside (and its --wal-dir, if any)",
+        then(", ", first, "run ", Command(f"{command} --endpoints OTHER-MEMBER-URL"), ", and follow its instructions"),
     )
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from trioetcd.config import MemberConfig, StartRefused
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 from trioetcd.log import Logger
 from trioetcd.startup.files.ownership import PENDING, awaits_restore, how_to_cancel_restore, needs_conversion
 from trioetcd.startup.restore.restore_progress import Progress, no_progress
@@ -25,9 +25,9 @@ def complete_restore(
     try:
         restore_pending(config, filesystem, log, progress=progress)
     except FAILURES as error:
-        problem = advise("cannot restore the snapshot in {path}: {cause}", path=config.data_dir, cause=describe(error))
+        problem = advise(f"cannot restore the snapshot in {config.data_dir}: ", describe(error))
         if filesystem.exists(config.data_dir / PENDING):
-            problem = advise("{problem}[. ]{cancel}", problem=problem, cancel=how_to_cancel_restore(config.data_dir))
+            problem = advise(problem, then(". ", how_to_cancel_restore(config.data_dir)))
         raise StartRefused(problem) from error
 
 
@@ -43,9 +43,7 @@ def convert_in_place(
         convert(config, filesystem, log, progress=progress)
     except FAILURES as error:
         raise StartRefused(
-            advise(
-                "cannot convert the etcd data directory {path}: {cause}", path=config.data_dir, cause=describe(error)
-            )
+            advise(f"cannot convert the etcd data directory {config.data_dir}: ", describe(error))
         ) from error
 
 

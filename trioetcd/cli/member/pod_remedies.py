@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Final
 
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 
 _POD_NAME: Final = re.compile(r"trioetcd-\d+")
 _UNLISTED: Final = "set --name to"
@@ -34,11 +34,15 @@ def adapt_to_pod(message: str, name: str, variables: Mapping[str, str]) -> str:
 
     add, remove = (shlex.join(["contrib/kubernetes/members.sh", *namespace, verb, name]) for verb in ("add", "remove"))
     if step[0] == _UNLISTED:
-        remedy = "To make it a member, run `{add}`[. ]To scale back instead, run `{remove}`"
+        remedy = advise(
+            "To make it a member, run ", Command(add), then(". ", "To scale back instead, run ", Command(remove))
+        )
     else:
-        remedy = (
-            "If the other members have a quorum, run `{add}`, which sets any data aside and copies theirs[. ]"
-            'If they have none, or to keep this data instead, follow "Lost quorum" in docs/CONTAINERS.md'
+        remedy = advise(
+            "If the other members have a quorum, run ",
+            Command(add),
+            ", which sets any data aside and copies theirs",
+            then(". ", 'If they have none, or to keep this data instead, follow "Lost quorum" in docs/CONTAINERS.md'),
         )
     cause = message[: ends[-1]] if ends else str(message)
-    return advise("{cause}. This member runs in a Pod[. ]" + remedy, cause=cause, add=add, remove=remove)
+    return advise(f"{cause}. This member runs in a Pod", then(". ", remedy))

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import how_to_rejoin
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise
 from trioetcd.log import Logger
 
 _HOW_TO_CHOOSE: Final = f"choose the history to keep, and stop each member of the other; then, {how_to_rejoin('NAME')}"
@@ -25,8 +25,8 @@ def how_to_finish_restore(reason: str, data_dir: str = "DATA-DIR") -> str:
         return ""
     return advise(
         "if a restore missed a member, or gave it another file or other options, stop that member, and give it the "
-        "same as the others with `{command}`",
-        command=shlex.join(["trioetcd", "restore", "FILE", "--data-dir", data_dir]),
+        "same as the others with ",
+        Command(shlex.join(["trioetcd", "restore", "FILE", "--data-dir", data_dir])),
     )
 
 

@@ -17,7 +17,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, ErrorKind
 from trioetcd.config import StartRefused, how_to_replace
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 from trioetcd.log import Logger
 from trioetcd.node.consensus.proposals import Proposals
 from trioetcd.node.consensus.reads import LinearizableReads
@@ -121,13 +121,11 @@ async def refuse_corrupt_start(*, machine: StateMachine, member_id: int, source:
     if different:
         raise StartRefused(
             advise(
-                "member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} differ "
-                "from those of {peers}[; ]identify the corrupt member[, ]stop it and start the others[; ]then, "
-                "{replace}",
-                member_id=member_id,
-                own=own,
-                peers=", ".join(different),
-                replace=how_to_replace("MEMBER"),
+                f"member {member_id:x} found data inconsistency with peers: its keys at revision {own.revision} "
+                f"differ from those of {', '.join(different)}",
+                then("; ", "identify the corrupt member"),
+                then(", ", "stop it and start the others"),
+                then("; ", "then, ", how_to_replace("MEMBER")),
             )
         )
 

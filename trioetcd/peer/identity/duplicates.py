@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from trioetcd.config import MemberConfig, StartRefused, with_service_stop
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 from trioetcd.config.url import is_peer_url
 from trioetcd.log import Logger
 from trioetcd.net.sockets import step_timeout
@@ -91,12 +91,15 @@ class OwnAddress:
                 return True
             if (other := await self._fetcher.fetch(url)) is not None and self._is_original(other, last_index):
                 refusal = advise(
-                    "member {member_id:x} is already running at {url}, so {path} is a copy of its data directory, "
-                    "or was created with its flags[. ]To add a member, run `trioetcd join| OTHER-MEMBER-URL ...` "
-                    "with a new --data-dir (and --wal-dir, if any)[; ]to move this one, stop it there first",
-                    member_id=self._local.member_id,
-                    url=url,
-                    path=self._config.data_dir,
+                    f"member {self._local.member_id:x} is already running at {url}, so {self._config.data_dir} is a "
+                    "copy of its data directory, or was created with its flags",
+                    then(
+                        ". ",
+                        "To add a member, run ",
+                        Command("trioetcd join", "OTHER-MEMBER-URL ..."),
+                        " with a new --data-dir (and --wal-dir, if any)",
+                    ),
+                    then("; ", "to move this one, stop it there first"),
                 )
                 raise StartRefused(with_service_stop(refusal))
         return False

@@ -16,7 +16,7 @@ from trioetcd.client import Client, EtcdError, EventType, Tls, connect
 from trioetcd.client.transport.endpoints import split_endpoints
 from trioetcd.client.transport.tls import UnverifiedTls
 from trioetcd.config import ConfigError, InitialMember, MemberConfig, StartRefused, parse_initial_cluster
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 from trioetcd.config.discovery import KeyDiscovery
 from trioetcd.log import Logger
 from trioetcd.storage.members import compute_member_id
@@ -127,12 +127,9 @@ def _members(keys: Keys, size: int, discovery: KeyDiscovery) -> tuple[InitialMem
     if len(members) != size:
         raise StartRefused(
             advise(
-                "--discovery-token={token}: {size} members registered under {count} names ({text})[; ]give each member "
-                "a unique --name[, and ]use a new token",
-                token=discovery.token,
-                size=size,
-                count=len(members),
-                text=text,
+                f"--discovery-token={discovery.token}: {size} members registered under {len(members)} names ({text})",
+                then("; ", "give each member a unique --name"),
+                then(", and ", "use a new token"),
             )
         )
     return members

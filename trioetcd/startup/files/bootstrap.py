@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import msgpack
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 from trioetcd.config.layout import Layout
 from trioetcd.log import Logger
 from trioetcd.node.environment import Environment
@@ -41,12 +41,14 @@ def make_engine(config: MemberConfig, environment: Environment, stack: ExitStack
         engine.close()
         raise StartRefused(
             advise(
-                "the database in {config.layout.member} has entries up to {applied.index}, but there is no write-ahead "
-                "log in {config.wal_directory}[: ]use the original --wal-dir, or restore the log[. ]If you have just "
-                "restored a snapshot, move the data directory aside, and repeat the restore with this member's "
-                "--wal-dir",
-                config=config,
-                applied=applied,
+                f"the database in {config.layout.member} has entries up to {applied.index}, but there is no "
+                f"write-ahead log in {config.wal_directory}",
+                then(": ", "use the original --wal-dir, or restore the log"),
+                then(
+                    ". ",
+                    "If you have just restored a snapshot, move the data directory aside, and repeat the restore "
+                    "with this member's --wal-dir",
+                ),
             )
         )
     stack.callback(engine.close)
@@ -76,10 +78,10 @@ def first_members(config: MemberConfig, cluster_id: int) -> Sequence[Member]:
     if compute_cluster_id([one.id for one in members]) != cluster_id:
         raise StartRefused(
             advise(
-                "the first start of this member was interrupted, and --initial-cluster or --initial-cluster-token have "
-                "changed since[: ]use the original values[, ]or move {config.data_dir} aside (and its --wal-dir, if "
-                "any); it holds no data yet",
-                config=config,
+                "the first start of this member was interrupted, and --initial-cluster or --initial-cluster-token "
+                "have changed since",
+                then(": ", "use the original values"),
+                then(", ", f"or move {config.data_dir} aside (and its --wal-dir, if any); it holds no data yet"),
             )
         )
     return members
@@ -111,11 +113,7 @@ def open_log(
             raise
         damaged = ", ".join(map(str, snapshot_files.damaged))
         raise StartRefused(
-            advise(
-                "{damaged}: the checksum does not match, and recovery without this file failed: {error}",
-                damaged=damaged,
-                error=error,
-            )
+            advise(f"{damaged}: the checksum does not match, and recovery without this file failed: ", error)
         ) from error
     for damage in skipped:
         environment.log.warning(
@@ -173,14 +171,10 @@ def check_position(
     if not snapshot.index <= applied.index <= last_index:
         raise StartRefused(
             advise(
-                "the database in {config.layout.member} is at entry {applied.index}, the write-ahead log in "
-                "{config.wal_directory} has {snapshot.index} to {last_index}: they do not match[; ]restore both from "
-                "the same backup[; ]or, {replace}",
-                config=config,
-                applied=applied,
-                snapshot=snapshot,
-                last_index=last_index,
-                replace=how_to_replace(config.name),
+                f"the database in {config.layout.member} is at entry {applied.index}, the write-ahead log in "
+                f"{config.wal_directory} has {snapshot.index} to {last_index}: they do not match",
+                then("; ", "restore both from the same backup"),
+                then("; ", "or, ", how_to_replace(config.name)),
             )
         )
     check_log_follows_restore(config.layout, snapshot.index, last_index, machine, has_run=has_run)
@@ -202,9 +196,9 @@ def check_log_follows_restore(
     if (start_index < restored_index or is_of_earlier_restore) and machine.applied.index == restored_index:
         raise StartRefused(
             advise(
-                "the database in {layout.member} was restored, but the write-ahead log in {layout.wal} is from before "
-                "the restore, and would undo it[: ]move the data directory and that log aside[, and ]repeat the "
-                "restore with this member's --wal-dir",
-                layout=layout,
+                f"the database in {layout.member} was restored, but the write-ahead log in {layout.wal} is from "
+                "before the restore, and would undo it",
+                then(": ", "move the data directory and that log aside"),
+                then(", and ", "repeat the restore with this member's --wal-dir"),
             )
         )

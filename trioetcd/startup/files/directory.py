@@ -15,7 +15,7 @@ import msgpack
 import msgspec
 
 from trioetcd.config import MemberConfig, StartRefused
-from trioetcd.config.advice import advise, message_of
+from trioetcd.config.advice import Command, advise, message_of, then
 from trioetcd.node.environment import Environment
 from trioetcd.node.identity.announcer import draw_id
 from trioetcd.node.identity.own_record import chosen_peer_urls
@@ -176,11 +176,9 @@ class DataDirectory:
             raise StartRefused(
                 # Deployment scripts wait for etcd's exact sentence.
                 advise(
-                    "{member_id:x} ({config.name}): the member has been permanently removed from the cluster[: ]move "
-                    "{config.data_dir} aside (and its --wal-dir, if any)[, and ]start it with "
-                    "`trioetcd join| OTHER-MEMBER-URL ...` to rejoin",
-                    member_id=member_id,
-                    config=config,
+                    f"{member_id:x} ({config.name}): the member has been permanently removed from the cluster",
+                    then(": ", f"move {config.data_dir} aside (and its --wal-dir, if any)"),
+                    then(", and ", "start it with ", Command("trioetcd join", "OTHER-MEMBER-URL ..."), " to rejoin"),
                 )
             )
         directory_id = read_directory_id(filesystem, config.data_dir)
@@ -330,20 +328,13 @@ def unusable_directory(config: MemberConfig, error: OSError) -> StartRefused:
     """Explain a file system error during startup."""
     hint = "choose a --data-dir that this user can create and write to"
     if isinstance(error, PermissionError):
-        hint = advise("{hint}[; ]{remedy}", hint=hint, remedy=how_to_grant_access())
+        hint = advise(hint, then("; ", how_to_grant_access()))
     elif error.errno == errno.EIO:
         hint = "check the disk"
     elif remedy := how_to_fix(error.errno, Path(error.filename or config.layout.member)):
-        hint = advise("{hint}[, ]or {remedy}", hint=hint, remedy=remedy) if error.errno == errno.EROFS else remedy
+        hint = advise(hint, then(", ", "or ", remedy)) if error.errno == errno.EROFS else remedy
     path = error.filename or config.data_dir
-    return StartRefused(
-        advise(
-            "{path} cannot be used to store data: {cause}[; ]{hint}",
-            path=path,
-            cause=error.strerror or error,
-            hint=hint,
-        )
-    )
+    return StartRefused(advise(f"{path} cannot be used to store data: {error.strerror or error}", then("; ", hint)))
 
 
 def _known_members(contents: WalContents, joining: Joining | None, *, has_joined: bool) -> Sequence[Member]:

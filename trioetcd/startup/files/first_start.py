@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from trioetcd.config import StartRefused
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 
 
 def has_log(wal_directory: Path) -> bool:
@@ -21,6 +21,4 @@ def has_log(wal_directory: Path) -> bool:
         return True  # the start will report the problem
     except OSError as error:
         hint = how_to_fix(error.errno, wal_directory) or "check the disk"
-        raise StartRefused(
-            advise("cannot read {path}: {cause}[; ]{hint}", path=wal_directory, cause=error.strerror, hint=hint)
-        ) from error
+        raise StartRefused(advise(f"cannot read {wal_directory}: {error.strerror}", then("; ", hint))) from error

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from trioetcd.config import StartRefused
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 from trioetcd.config.layout import Layout
 from trioetcd.node.environment import Environment
 from trioetcd.startup.files.ownership import CERTIFICATES, OWNER_FILE
@@ -28,10 +28,13 @@ async def sync_found_files(environment: Environment, layout: Layout) -> None:
     except OSError as error:
         raise StartRefused(
             advise(
-                "{path} cannot be synced: {cause}[; ]check the disk and its free space[. ]If you have just copied the "
-                "member's files, copy them again, because a failed sync can discard data",
-                path=error.filename,
-                cause=error.strerror,
+                f"{error.filename} cannot be synced: {error.strerror}",
+                then("; ", "check the disk and its free space"),
+                then(
+                    ". ",
+                    "If you have just copied the member's files, copy them again, because a failed sync can discard "
+                    "data",
+                ),
             )
         ) from error
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import StartRefused, how_to_copy, how_to_replace
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.storage.disk.filesystem import (
@@ -87,28 +87,29 @@ def check_not_restoring(filesystem: FileSystem, data_dir: Path) -> None:
     """Raise `StartRefused` if a restore is pending or unfinished. Only a start completes one (`startup/steps.py`)."""
     if awaits_restore(filesystem, data_dir):
         steps = advise(
-            "a snapshot is waiting to be restored in {data_dir}[. ]To restore it, start the member once with "
-            "`trioetcd serve| --data-dir DATA-DIR ...`",
-            data_dir=data_dir,
+            f"a snapshot is waiting to be restored in {data_dir}",
+            then(
+                ". ", "To restore it, start the member once with ", Command("trioetcd serve", "--data-dir DATA-DIR ...")
+            ),
         )
         if filesystem.exists(data_dir / PENDING):
-            steps = advise("{steps}[. ]{cancel}", steps=steps, cancel=how_to_cancel_restore(data_dir))
+            steps = advise(steps, then(". ", how_to_cancel_restore(data_dir)))
         raise StartRefused(steps)
     if not filesystem.exists(data_dir / RESTORING):
         return
     if file_checks.is_directory(data_dir / RESTORING):
         raise StartRefused(
             advise(
-                "{path} has no snapshot[. ]To restore one, repeat `trioetcd restore`[. ]{cancel}",
-                path=data_dir / RESTORING,
-                cancel=how_to_cancel_restore(data_dir),
+                f"{data_dir / RESTORING} has no snapshot",
+                then(". ", "To restore one, repeat ", Command("trioetcd restore")),
+                then(". ", how_to_cancel_restore(data_dir)),
             )
         )
     raise StartRefused(
         advise(
-            "a restore into {data_dir} is running or did not finish[: ]wait for it[, ]or empty the directory and "
-            "repeat it",
-            data_dir=data_dir,
+            f"a restore into {data_dir} is running or did not finish",
+            then(": ", "wait for it"),
+            then(", ", "or empty the directory and repeat it"),
         )
     )
 
@@ -119,7 +120,7 @@ def awaits_restore(filesystem: FileSystem, data_dir: Path) -> bool:
 
 
 def how_to_cancel_restore(data_dir: Path) -> str:
-    return advise("To cancel the restore, run `{command}`", command=shlex.join(["rm", "-r", str(data_dir / RESTORING)]))
+    return advise("To cancel the restore, run ", Command(shlex.join(["rm", "-r", str(data_dir / RESTORING)])))
 
 
 def owner_of(filesystem: FileSystem, data_dir: Path) -> str | None:
@@ -149,12 +150,11 @@ def check_not_partial_copy(filesystem: FileSystem, data_dir: Path) -> None:
         missing = [path for path in (layout.database, layout.snapshots, layout.wal) if not filesystem.exists(path)]
         raise StartRefused(
             advise(
-                "{data_dir} is only part of a trioetcd data directory: it lacks {missing}[. ]{copy}[. ]If no member "
-                "has the data, restore a snapshot into an empty directory[; ]or, {replace}",
-                data_dir=data_dir,
-                missing=", ".join(str(path.relative_to(data_dir)) for path in missing),
-                copy=how_to_copy(),
-                replace=how_to_replace("MEMBER"),
+                f"{data_dir} is only part of a trioetcd data directory: it lacks "
+                f"{', '.join(str(path.relative_to(data_dir)) for path in missing)}",
+                then(". ", how_to_copy()),
+                then(". ", "If no member has the data, restore a snapshot into an empty directory"),
+                then("; ", "or, ", how_to_replace("MEMBER")),
             )
         )
 
@@ -206,10 +206,9 @@ def lock_wal(filesystem: FileSystem, wal_dir: Path, stack: ExitStack) -> None:
     except DirectoryInUse as error:
         raise StartRefused(
             advise(
-                "WAL directory {wal_dir} is in use by process {holder}[: ]give each data directory its own --wal-dir"
-                "[. ]To run a copy of a member, copy its WAL directory too",
-                wal_dir=wal_dir,
-                holder=error.holder or "unknown",
+                f"WAL directory {wal_dir} is in use by process {error.holder or 'unknown'}",
+                then(": ", "give each data directory its own --wal-dir"),
+                then(". ", "To run a copy of a member, copy its WAL directory too"),
             )
         ) from error
 
@@ -221,11 +220,9 @@ def check_not_truncated_by_etcd(filesystem: FileSystem, wal_dir: Path) -> None:
         if name.endswith(".wal.broken") and filesystem.exists(segment) and not read_file(filesystem, segment, 1):
             raise StartRefused(
                 advise(
-                    "etcd was started on this data directory and truncated {segment.name}. The data is in {name}[: ]"
-                    "stop etcd[, then ]run `{command}`",
-                    segment=segment,
-                    name=name,
-                    command=shlex.join(["mv", str(copy), str(segment)]),
+                    f"etcd was started on this data directory and truncated {segment.name}. The data is in {name}",
+                    then(": ", "stop etcd"),
+                    then(", then ", "run ", Command(shlex.join(["mv", str(copy), str(segment)]))),
                 )
             )
 

@@ -31,7 +31,7 @@ from trioetcd.api import messages as m
 from trioetcd.api.errors import ApiError, Code
 from trioetcd.client.errors import EtcdError, MemberNotFound, error_of
 from trioetcd.config import MemberConfig, StartRefused, how_to_replace, urls_overlap
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 from trioetcd.log import Logger, Throttle, null_logger
 from trioetcd.node.environment import Environment
 from trioetcd.node.identity.statement import Meeting, Statement
@@ -102,20 +102,13 @@ async def _replace(config: MemberConfig, peers: _Peers, former: Member | None, l
     except MemberNotFound as error:
         raise StartRefused(
             advise(
-                "{config.name} was removed from its cluster or never added, because no member has {urls}[: ]to add it, "
-                "{join}",
-                config=config,
-                urls=",".join(urls),
-                join=how_to_join(config),
+                f"{config.name} was removed from its cluster or never added, because no member has {','.join(urls)}",
+                then(": ", "to add it, ", how_to_join(config)),
             )
         ) from error
     except (ChangeRefused, EtcdError) as error:
         raise StartRefused(
-            advise(
-                "{config.name} has no data in {config.data_dir}, and cannot be replaced: {error}",
-                config=config,
-                error=error,
-            )
+            advise(f"{config.name} has no data in {config.data_dir}, and cannot be replaced: ", error)
         ) from error
     log.warning("this member was replaced; rejoining the cluster", member_id=f"{added.member.ID:x}")
     return added
@@ -198,8 +191,9 @@ class _Peers:
             if unsupported == len(self._urls):
                 raise ChangeRefused(
                     advise(
-                        "no other member runs with --auto-replace[. ]Restart one with that flag[; ]or, {replace}",
-                        replace=how_to_replace(self._config.name, self.own_urls),
+                        "no other member runs with --auto-replace",
+                        then(". ", "Restart one with that flag"),
+                        then("; ", "or, ", how_to_replace(self._config.name, self.own_urls)),
                     )
                 )
             await self._check_unmet(unmet)
@@ -211,10 +205,10 @@ class _Peers:
             if peer.meeting is not Meeting.NONE and peer.has_quorum:
                 raise ChangeRefused(
                     advise(
-                        "{peer.label} is in cluster {peer.cluster_id:x}, but the first peer to respond was in "
-                        "{first:x}[. ]Check that the members' names resolve correctly[, and ]start this one again",
-                        peer=peer,
-                        first=self._cluster_id,
+                        f"{peer.label} is in cluster {peer.cluster_id:x}, but the first peer to respond was in "
+                        f"{self._cluster_id:x}",
+                        then(". ", "Check that the members' names resolve correctly"),
+                        then(", and ", "start this one again"),
                     )
                 )
         if peers and self._former is not None:  # their calls may be reaching the former member
@@ -231,11 +225,14 @@ class _Peers:
             if trio.current_time() > deadline:
                 raise ChangeRefused(
                     advise(
-                        "member {former_id:x} is still running, according to {witness}[. ]To add a member, run "
-                        "`trioetcd join| OTHER-MEMBER-URL ...` with another name and peer URL[; ]to discard that "
-                        "member's data, stop it first",
-                        former_id=former_id,
-                        witness=witnesses[0],
+                        f"member {former_id:x} is still running, according to {witnesses[0]}",
+                        then(
+                            ". ",
+                            "To add a member, run ",
+                            Command("trioetcd join", "OTHER-MEMBER-URL ..."),
+                            " with another name and peer URL",
+                        ),
+                        then("; ", "to discard that member's data, stop it first"),
                     )
                 )
             await trio.sleep(RETRY_SECONDS)

@@ -18,7 +18,7 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.client import EtcdError, MemberNotFound
 from trioetcd.client.transport.failures import is_final
 from trioetcd.config import urls_overlap
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 
 RETRY_SECONDS: Final = 1.0
 OUTAGE_SECONDS_MAX: Final = 60.0
@@ -55,11 +55,13 @@ class AlreadyStarted(ChangeRefused):
         command = shlex.join(["trioetcd", "member", "replace", f"{member.ID:x}", ",".join(peer_urls)])
         super().__init__(
             advise(
-                "member {member.ID:x} ({member.name}) already uses the peer URL {url}[; ]choose a different URL[ ]or, "
-                "if {member.name} has lost its data, run `{command} --endpoints OTHER-MEMBER-URL`",
-                member=member,
-                url=member.peerURLs[0],
-                command=command,
+                f"member {member.ID:x} ({member.name}) already uses the peer URL {member.peerURLs[0]}",
+                then("; ", "choose a different URL"),
+                then(
+                    " ",
+                    f"or, if {member.name} has lost its data, run ",
+                    Command(f"{command} --endpoints OTHER-MEMBER-URL"),
+                ),
             )
         )
         self.member = member

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import MemberConfig, StartRefused
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 from trioetcd.config.layout import MEMBER, Layout
 from trioetcd.log import Logger
 from trioetcd.startup.files.ownership import (
@@ -123,12 +123,16 @@ def _identity(source: Source, config: MemberConfig) -> Identity:
         wal = ", with each --wal-dir as member/wal" if config.wal_dir else ""
         raise StartRefused(
             advise(
-                "it belongs to a cluster of {count} members and may lack recent writes. trioetcd cannot join etcd "
-                "members[. ]Stop every etcd member[ and ]copy their data directories to each host{wal}[. ]On each "
-                "host, run `trioetcd utl import DIR1 DIR2 ...` with {flags} (see docs/MIGRATION.md)",
-                count=len(members),
-                wal=wal,
-                flags=_IMPORT_FLAGS,
+                f"it belongs to a cluster of {len(members)} members and may lack recent writes. trioetcd cannot join "
+                "etcd members",
+                then(". ", "Stop every etcd member"),
+                then(" and ", f"copy their data directories to each host{wal}"),
+                then(
+                    ". ",
+                    "On each host, run ",
+                    Command("trioetcd utl import DIR1 DIR2 ..."),
+                    f" with {_IMPORT_FLAGS} (see docs/MIGRATION.md)",
+                ),
             )
         )
     return Identity(own_id, source.log.cluster_id, members)

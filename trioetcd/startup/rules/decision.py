@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace, urls_except, urls_overlap
-from trioetcd.config.advice import advise, message_of
+from trioetcd.config.advice import Command, advise, message_of, then
 from trioetcd.config.version import too_old
 from trioetcd.node.identity.own_record import chosen_peer_urls, has_moved, owner_of_flags
 from trioetcd.node.identity.sides import difference, is_misplaced
@@ -176,13 +176,10 @@ def _decide_with_data(config: MemberConfig, directory: Directory, peers: Sequenc
         name = next(one.name for one in own.members if one.id == own.member_id)
         return StartRefusal(
             advise(
-                "{config.data_dir} is the data directory of member {own.member_id:x} ({name}), but the flags are those "
-                "of member {other.id:x} ({other.name})[: ]give it its own directory[; ]or, {replace}",
-                config=config,
-                own=own,
-                name=name,
-                other=other,
-                replace=how_to_replace(f"{other.id:x}", other.peer_urls),
+                f"{config.data_dir} is the data directory of member {own.member_id:x} ({name}), but the flags are "
+                f"those of member {other.id:x} ({other.name})",
+                then(": ", "give it its own directory"),
+                then("; ", "or, ", how_to_replace(f"{other.id:x}", other.peer_urls)),
             )
         )
     if any(peer.has_quorum and difference(own, peer) is None for peer in peers):
@@ -210,15 +207,20 @@ def _refuse_force(config: MemberConfig, cause: str, stop: Stop | None) -> StartR
     otherwise = "Remove the flag to restart as before"
     if stop is not None:
         rejoin = how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=stop.is_listed)
-        otherwise = advise("To rejoin, {rejoin}", rejoin=rejoin)
+        otherwise = advise("To rejoin, ", rejoin)
     command = shlex.join(["rm", str(config.layout.force_note)])
     message = advise(
-        "--force-new-cluster would create a second cluster, because {cause}[. ]{otherwise}[. ]To force this member "
-        "anyway, stop the other members[, ]run `{command}`[, and ]start it again[. ]To force a copy for a test, run "
-        "that command and give it new --listen-peer-urls and --initial-advertise-peer-urls",
-        cause=cause,
-        otherwise=otherwise,
-        command=command,
+        "--force-new-cluster would create a second cluster, because ",
+        cause,
+        then(". ", otherwise),
+        then(". ", "To force this member anyway, stop the other members"),
+        then(", ", "run ", Command(command)),
+        then(", and ", "start it again"),
+        then(
+            ". ",
+            "To force a copy for a test, run that command and give it new --listen-peer-urls and "
+            "--initial-advertise-peer-urls",
+        ),
     )
     return StartRefusal(message, mark, spends_force=True)
 
@@ -248,7 +250,7 @@ def _decide_without_data(config: MemberConfig, peers: Sequence[Statement], addre
     for peer in peers:
         if peer.has_quorum and peer.cluster_id != cluster_id:
             raise StartRefused(
-                advise("{reason}[. ]To create a new cluster instead, stop that member first", reason=occupied(peer))
+                advise(occupied(peer), then(". ", "To create a new cluster instead, stop that member first"))
             )
     return Action.FOUND
 

@@ -20,7 +20,7 @@ from trioetcd.config import (
     same_urls,
     urls_overlap,
 )
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 from trioetcd.config.url import is_peer_url
 from trioetcd.storage.members import Member
 
@@ -81,11 +81,10 @@ def lost(config: MemberConfig, member: Member) -> StartRefused:
     """Build the error for a member that has run before but whose data is missing."""
     return StartRefused(
         advise(
-            "member {member.id:x} ({config.name}) has run before, but there is no write-ahead log in "
-            "{config.wal_directory}[: ]restore its files to --data-dir and --wal-dir[; ]or, {replace}",
-            member=member,
-            config=config,
-            replace=how_to_replace(f"{member.id:x}", member.peer_urls),
+            f"member {member.id:x} ({config.name}) has run before, but there is no write-ahead log in "
+            f"{config.wal_directory}",
+            then(": ", "restore its files to --data-dir and --wal-dir"),
+            then("; ", "or, ", how_to_replace(f"{member.id:x}", member.peer_urls)),
         )
     )
 
@@ -94,11 +93,8 @@ def removed(config: MemberConfig, former: Member, members: Sequence[Member]) -> 
     """Build the error for a founder at whose address the cluster has no member any more."""
     return StartRefused(
         advise(
-            "member {former.id:x} ({config.name}) was removed from its cluster {listed}[: ]to add it again, {join}",
-            former=former,
-            config=config,
-            listed=f"[{', '.join(map(_describe, members))}]",
-            join=how_to_join(config),
+            f"member {former.id:x} ({config.name}) was removed from its cluster [{', '.join(map(_describe, members))}]",
+            then(": ", "to add it again, ", how_to_join(config)),
         )
     )
 
@@ -106,9 +102,14 @@ def removed(config: MemberConfig, former: Member, members: Sequence[Member]) -> 
 def how_to_join(config: MemberConfig) -> str:
     """`join` only restarts a member that has a WAL, even one with nothing but bootstrap entries."""
     return advise(
-        "move {config.data_dir} aside if it is not empty (and its --wal-dir, if any)[, and ]start it with "
-        "`trioetcd join| OTHER-MEMBER-URL ...` instead of `trioetcd serve`",
-        config=config,
+        f"move {config.data_dir} aside if it is not empty (and its --wal-dir, if any)",
+        then(
+            ", and ",
+            "start it with ",
+            Command("trioetcd join", "OTHER-MEMBER-URL ..."),
+            " instead of ",
+            Command("trioetcd serve"),
+        ),
     )
 
 
@@ -158,10 +159,9 @@ def _mismatch(members: Sequence[Member], reason: str) -> ClusterMismatch:
     found = ", ".join(map(_describe, members))
     return ClusterMismatch(
         advise(
-            "error validating peerURLs of the cluster {listed}: {reason}[; ]add the member first[, and ]give it an "
-            "--initial-cluster that names every member of the cluster",
-            listed=f"[{found}]",
-            reason=reason,
+            f"error validating peerURLs of the cluster [{found}]: {reason}",
+            then("; ", "add the member first"),
+            then(", and ", "give it an --initial-cluster that names every member of the cluster"),
         )
     )
 

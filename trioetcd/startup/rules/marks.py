@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from trioetcd.config import MemberConfig, how_to_rejoin
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 from trioetcd.config.layout import Layout
 from trioetcd.node.identity.conflicts import how_to_finish_restore
 from trioetcd.node.identity.own_record import chosen_peer_urls
@@ -56,12 +56,10 @@ def explain_stop(config: MemberConfig, reason: str, *, is_listed: bool) -> str:
     recover = shlex.join(["trioetcd", "recover", str(config.data_dir), *config.layout.wal_flag])
     cure = how_to_finish_restore(reason, str(config.data_dir))
     return advise(
-        "{reason}[. ]This member keeps its data, but does not serve it{cure}[. ]To rejoin, {rejoin}[. ]To keep this "
-        "data instead, stop the other members and run `{recover}`",
-        reason=with_steps(reason),
-        cure=cure and advise("[; ]{cure}", cure=cure),
-        rejoin=how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=is_listed),
-        recover=recover,
+        with_steps(reason),
+        then(". ", "This member keeps its data, but does not serve it", cure and then("; ", cure)),
+        then(". ", "To rejoin, ", how_to_rejoin(config.name, chosen_peer_urls(config), is_listed=is_listed)),
+        then(". ", "To keep this data instead, stop the other members and run ", Command(recover)),
     )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import Command, advise, then
 from trioetcd.node.identity.sides import difference, has_same_origin
 from trioetcd.node.identity.standing import Stop
 from trioetcd.node.identity.statement import Statement
@@ -46,21 +46,30 @@ _LOST: Final = (
     "member {own.member_id:x} has run before on another data directory, according to {other.label}: this one lacks its "
     "votes and the writes that it acknowledged"
 )
-_TO_ADD: Final = advise(
-    "[. ]To add a member to that cluster, start it with `trioetcd join| OTHER-MEMBER-URL ...` and an empty --data-dir"
+_TO_ADD: Final = then(
+    ". ",
+    "To add a member to that cluster, start it with ",
+    Command("trioetcd join", "OTHER-MEMBER-URL ..."),
+    " and an empty --data-dir",
 )
 _TO_RESTORE: Final = advise(
-    "[. ]This directory is now marked, so stopping the other members does not let it start[. ]To go back to the "
-    "snapshot, stop all members[, and ]repeat the restore on each with `trioetcd restore FILE --data-dir DATA-DIR`"
+    then(". ", "This directory is now marked, so stopping the other members does not let it start"),
+    then(". ", "To go back to the snapshot, stop all members"),
+    then(", and ", "repeat the restore on each with ", Command("trioetcd restore FILE --data-dir DATA-DIR")),
 )
 _TO_RESTORE_IN_2_0: Final = advise(
-    "[. ]This directory is now marked, so stopping the other members does not let it start[. ]To go back to the "
-    "snapshot, stop all members[, ]move their data directories aside[, and ]repeat the restore on each with its "
-    "--name, its --initial-advertise-peer-urls and an --initial-cluster that lists them all"
+    then(". ", "This directory is now marked, so stopping the other members does not let it start"),
+    then(". ", "To go back to the snapshot, stop all members"),
+    then(", ", "move their data directories aside"),
+    then(
+        ", and ",
+        "repeat the restore on each with its --name, its --initial-advertise-peer-urls and an --initial-cluster that "
+        "lists them all",
+    ),
 )
 _TO_RESTORE_IN_0_8: Final = advise(
-    "[. ]To restore the whole cluster, stop all members[, and ]repeat the restore on each with its --name, "
-    "--initial-cluster and --initial-advertise-peer-urls"
+    then(". ", "To restore the whole cluster, stop all members"),
+    then(", and ", "repeat the restore on each with its --name, --initial-cluster and --initial-advertise-peer-urls"),
 )
 _OCCUPIED: Final = "--initial-cluster lists {other.label}, which already serves cluster {other.cluster_id:x}" + _TO_ADD
 _EVICTED: Final = "{other.label} was started with --force-new-cluster, which removed this member, and it serves clients"
@@ -301,7 +310,7 @@ def with_steps(reason: str) -> str:
     """Recognize the remedy at the end of a reason, which is plain text because any release may have stored it."""
     for remedy in (_TO_ADD, _TO_RESTORE, _TO_RESTORE_IN_2_0, _TO_RESTORE_IN_0_8):
         if reason.endswith(remedy):
-            return advise("{cause}{remedy}", cause=reason.removesuffix(remedy), remedy=remedy)
+            return advise(reason.removesuffix(remedy), remedy)
     return reason
 
 

@@ -3,10 +3,10 @@
 import errno
 import os
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from trioetcd.config import how_to_copy, how_to_replace
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 from trioetcd.storage.disk.filesystem import how_to_fix
 
 _HARMLESS_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.EMFILE, errno.EROFS, errno.EACCES)
@@ -23,19 +23,13 @@ class EngineDamage(Exception):
     def __init__(self, path: Path, reason: str, *, may_be_partial: bool = False) -> None:
         # LevelDB reports errors only as text.
         self.errno = next((number for number in _HARMLESS_ERRNOS if os.strerror(number) in reason), None)
-        template = ("{copy}[. ]" if may_be_partial else "") + "Check the disk[; ]or, {remedy}"
-        if self.errno is not None:
-            template = "Check the permissions: {remedy}" if self.errno == errno.EACCES else "To continue, {remedy}"
-        remedy = how_to_replace("MEMBER") if self.errno is None else how_to_fix(self.errno, path)
-        super().__init__(
-            advise(
-                "database {path} failed: {reason}. It was not modified[. ]" + template,
-                path=path,
-                reason=reason,
-                copy=how_to_copy(),
-                remedy=remedy,
-            )
-        )
+        if self.errno is None:
+            copy = advise(how_to_copy(), then(". ")) if may_be_partial else ""
+            remedy = advise(copy, "Check the disk", then("; ", "or, ", how_to_replace("MEMBER")))
+        else:
+            lead = "Check the permissions: " if self.errno == errno.EACCES else "To continue, "
+            remedy = advise(lead, cast("str", how_to_fix(self.errno, path)))  # it knows every harmless error
+        super().__init__(advise(f"database {path} failed: {reason}. It was not modified", then(". ", remedy)))
         self.path = path
         self.reason = reason
         self.may_be_partial = may_be_partial

@@ -42,7 +42,7 @@ import google_crc32c
 import msgpack
 
 from trioetcd.config import how_to_copy, how_to_replace
-from trioetcd.config.advice import advise
+from trioetcd.config.advice import advise, then
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState, SnapshotMetadata
 
 FORMAT_VERSION: Final = 1
@@ -64,9 +64,9 @@ class WalDamage(Exception):
         self.summary = f"{file} is damaged at offset {offset}: {what}"
         super().__init__(
             advise(
-                "write-ahead log {summary}. The file was not modified[. ]Restore the file[; ]or, {replace}",
-                summary=self.summary,
-                replace=how_to_replace("MEMBER"),
+                f"write-ahead log {self.summary}. The file was not modified",
+                then(". ", "Restore the file"),
+                then("; ", "or, ", how_to_replace("MEMBER")),
             )
         )
         self.file = file
@@ -81,13 +81,11 @@ class SnapshotFileNeeded(WalDamage):
         super().__init__(damage.file, damage.offset, damage.what)
         self.args = (
             advise(
-                "the snapshot file member/snap/{name} is missing or unusable, and the write-ahead log cannot be "
-                "replayed without it ({damage.file}: {damage.what})[. ]{copy}[. ]Otherwise restore that file[; ]or, "
-                "{replace}",
-                name=snapshot_file_name(marker),
-                damage=damage,
-                copy=how_to_copy(),
-                replace=how_to_replace("MEMBER"),
+                f"the snapshot file member/snap/{snapshot_file_name(marker)} is missing or unusable, and the "
+                f"write-ahead log cannot be replayed without it ({damage.file}: {damage.what})",
+                then(". ", how_to_copy()),
+                then(". ", "Otherwise restore that file"),
+                then("; ", "or, ", how_to_replace("MEMBER")),
             ),
         )
 
