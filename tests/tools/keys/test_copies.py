@@ -188,3 +188,32 @@ async def test_a_saved_file_that_is_not_utf_8_is_refused_clearly(autojump_clock)
         file.write_text(file.read_text(), encoding="utf-16")
         result = await world.run(line)
         assert (result.exit_code, result.stderr) == (3, f"Error: {file} is not UTF-8; save it as UTF-8\n")
+
+
+async def test_an_export_that_fails_before_its_first_key_fails_the_import(autojump_clock):
+    async with open_world() as world:
+        await world.root.put("k", "v")
+        revision = await delete(world.root)
+        await compact_all(world.root)
+        export = await world.run(f"export --rev {revision - 1}")
+        result = await world.run("import", export.stdout)
+        assert (bool(export.exit_code), result.exit_code, [*world.temporary.iterdir()]) == (True, 1, [])
+        assert result.stderr == "Error: nothing was written, because the export failed\n"
+
+
+@pytest.mark.slow
+async def test_the_output_of_a_killed_export_is_not_taken_for_complete(autojump_clock, monkeypatch):
+    async def stall_later(scan, step=Scan.__anext__):
+        if (pair := await step(scan)).key == b"k/105":
+            await trio.sleep_forever()
+        return pair
+
+    async with open_world() as world:
+        await put_all(world.root, KEYS)
+        with monkeypatch.context() as patch:
+            patch.setattr(Scan, "__anext__", stall_later)
+            async with world.running(f"export --rev {await delete(world.root) - 1}") as export:
+                await trio.sleep(1)
+                output = export.stdout
+        result = await world.run("import", output)
+        assert (result.exit_code, "line 100: " in result.stderr, await contents(world.root)) == (3, True, {})
