@@ -140,6 +140,20 @@ def test_startup_fails_with_too_few_file_descriptors(
     assert "open file limit is 149" in capfd.readouterr().err
 
 
+def test_a_tls_file_of_discovery_can_be_a_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def discover(config: Any, **_: object) -> None:
+        raise StartRefused(" ".join(config.discovery.authorities.read_text() for _ in range(2)))
+
+    monkeypatch.setattr("trioetcd.startup.discovery.first_start.discover", discover)
+    reading, writing = os.pipe()
+    os.write(writing, b"PEM")
+    os.close(writing)
+    flags = ["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1", f"--discovery-cacert=/dev/fd/{reading}"]
+    result = CliRunner().invoke(main, ["serve", *flags])
+    os.close(reading)
+    assert "trioetcd: PEM PEM" in result.output
+
+
 @pytest.fixture
 def invoke(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Run the command with a member that exits immediately. The result's `.config` is the member's configuration."""
