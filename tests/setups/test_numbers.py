@@ -14,6 +14,7 @@ from tests.setups.commands import all_commands, wait_backed_up
 from tests.setups.launcher import Process
 from tests.setups.number_rows import COMMANDS, DURATIONS, HEXADECIMALS, INTEGERS, NO, OK, WAITS, Refused
 from tests.setups.ports import new_port
+from trioetcd.cli.ctl.seconds import Seconds
 from trioetcd.cli.ctl.settings import Duration
 
 pytestmark = pytest.mark.process
@@ -65,12 +66,13 @@ def parameter_of(command: str, number: str) -> tuple[click.Parameter, tuple[str,
     """Return the parameter that the key of a row ends with, and the values to try."""
     name, _, kind = number.rsplit(maxsplit=1)[-1].partition("=")
     (found,) = (one for one in all_commands()[command].params if name in (*one.opts, one.name.upper()))
-    is_duration = kind == "AGE" or isinstance(found.type, Duration)
+    takes_fractions = isinstance(found.type, Seconds) and not found.type.is_whole
+    is_duration = kind == "AGE" or takes_fractions or isinstance(found.type, Duration)
     return found, DURATIONS if is_duration else HEXADECIMALS if kind == "HEX" else INTEGERS
 
 
 def test_every_numeric_parameter_has_a_row() -> None:
-    numeric = (click.types.IntParamType, click.types.FloatParamType, Duration)
+    numeric = (click.types.IntParamType, click.types.FloatParamType, Duration, Seconds)
     covered = {(name, parameter_of(name, number)[0].name) for name, one in COMMANDS.items() for number in one.numbers}
     assert [
         (name, one.name)

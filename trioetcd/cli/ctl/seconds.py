@@ -16,13 +16,13 @@ class Seconds(click.ParamType[float]):
     def __init__(self, *, minimum: float = -inf, maximum: float = inf, is_whole: bool = True) -> None:
         self._minimum = minimum
         self._maximum = maximum
-        self._is_whole = is_whole
+        self.is_whole = is_whole
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
             seconds = self._parse(str(value).strip())
         except ValueError, OverflowError:
-            kind = "a whole number" if self._is_whole else "a number"
+            kind = "a whole number" if self.is_whole else "a number"
             self.fail(f"{value!r} is not {kind} of seconds; expected a value such as 600 or 10m", param, ctx)
         if seconds < self._minimum:
             self.fail(f"the time must be at least {self._minimum}s", param, ctx)
@@ -32,7 +32,7 @@ class Seconds(click.ParamType[float]):
 
     def _parse(self, text: str) -> float:
         has_unit = text[-1:].isalpha()
-        if not self._is_whole:
+        if not self.is_whole:
             return duration_seconds(text if has_unit else f"{text}s")
         if not has_unit:
             return int(text)
