@@ -1,8 +1,9 @@
 """A webhook dispatcher with any number of replicas.
 
 With `trioetcd serve` running, start several: `python examples/dispatcher.py`. Together they make at most two calls at a
-time, retry a failed call after a growing delay, and record each delivery exactly once. Every five seconds, one of them
-queues a digest. On SIGTERM, a replica finishes its calls and exits. Only a crash or an outage can repeat a call.
+time, retry a failed call after a growing delay, report each job's last call, and record each delivery exactly once.
+Every five seconds, one of them queues a digest. On SIGTERM, a replica finishes its calls and exits. Only a crash or an
+outage can repeat a call.
 """
 
 import asyncio
@@ -41,19 +42,20 @@ def retry_seconds(attempt: int) -> int:
     return min(2 << attempt, 8)
 
 
-async def work(jobs: Queue[Job], slots: NamedLock, send: Send) -> None:
+async def work(client: Client, jobs: Queue[Job], slots: NamedLock, send: Send) -> None:
     while True:
         try:
-            async with jobs.claim(ttl=TTL) as item:
+            async with jobs.claim(ttl=TTL) as item, slots as slot:
                 try:
-                    async with slots as slot:
-                        await send(item.value, item.attempt, slot)
+                    await send(item.value, item.attempt, slot)
                 except ConnectionError:
                     item.retry_after(retry_seconds(item.attempt))
                     outcome = "postponed"
                 else:
-                    item.on_success(put_op(f"delivered/{item.value}", ""))
+                    item.on_success(put_op(f"delivered/{item.value}", item.attempt))
                     outcome = "delivered"
+                # `on_success` cannot report a failed call. The guard stops a worker whose item has passed to another.
+                await client.txn(compare=[item.guard], success=[put_op(f"last-call/{item.value}", item.attempt)])
             print(outcome, item.value, item.attempt)
         except EtcdError as error:
             print("continuing after:", error)
@@ -80,7 +82,7 @@ async def main(send: Send) -> None:
         slots = client.semaphore("webhooks/slots", LIMIT, ttl=TTL)
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, jobs.shutdown)
         digests = tasks.create_task(queue_digests(client, jobs))
-        await asyncio.wait([tasks.create_task(work(jobs, slots, send)) for _ in range(LIMIT)])
+        await asyncio.wait([tasks.create_task(work(client, jobs, slots, send)) for _ in range(LIMIT)])
         digests.cancel()
 
 

@@ -45,11 +45,16 @@ async def run(etcd, monkeypatch, faults):
     async with faults:
         await asyncio.sleep(15)
     async with etcd.connect() as client:
-        while (await client.get("delivered/Webhook", prefix=True, count_only=True)).count < ORDERS:  # noqa: ASYNC110 # on virtual time
+        # A record is not final yet: a thawed replica may still write, and an order that is still queued runs again.
+        await asyncio.sleep(2)
+        while any(b"order" in pair.value for pair in (await client.get("webhooks/", prefix=True)).kvs):  # noqa: ASYNC110 # on virtual time
             await asyncio.sleep(2)
         delivered = (await client.get("delivered/", prefix=True)).kvs
+        last_calls = {pair.key: pair.value for pair in (await client.get("last-call/", prefix=True)).kvs}
 
+    assert sum(b"Webhook" in pair.key for pair in delivered) == ORDERS
     assert {pair.version for pair in delivered} == {1}
+    assert all(last_calls[pair.key.replace(b"delivered/", b"last-call/")] == pair.value for pair in delivered)
     assert receiver.slots_max <= 2
     for job, attempt in receiver.postponed:
         (failed_at,) = (at + 1 for *call, at in receiver.calls if call == [job, attempt])
