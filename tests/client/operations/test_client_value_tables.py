@@ -1,5 +1,7 @@
 """Tables of typed values: fields that `==` ignores, and Pydantic types behind aliases."""
 
+from __future__ import annotations  # many programs still have it
+
 import itertools
 import math
 import sys

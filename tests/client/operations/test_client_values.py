@@ -1,5 +1,7 @@
 """Typed values, and mirrors that reflect the caller's own writes."""
 
+from __future__ import annotations  # many programs still have it
+
 import math
 import pickle
 import subprocess

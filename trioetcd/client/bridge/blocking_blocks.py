@@ -3,13 +3,11 @@
 from abc import abstractmethod
 from collections.abc import Callable, Generator
 from types import TracebackType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from trioetcd.client.bridge.facade import BaseRunner, BlockRecord, Facade
 from trioetcd.client.bridge.thread import Hold
 from trioetcd.client.statements import GeneratorBlock, if_cut_short, tracked_exit
-
-R = TypeVar("R")
 
 
 class Waiter(BaseRunner):
@@ -107,7 +105,7 @@ class HoldBlock[T]:
         return not self.hold.thread.is_current
 
 
-class FacadeBlock(GeneratorBlock[R]):
+class FacadeBlock[R](GeneratorBlock[R]):
     """A block that yields a facade, and lives as long as it.
 
     Otherwise `client.mirror(...).__enter__()` would drop the generator, which exits its block.
