@@ -1,7 +1,5 @@
 """A store that behaves like a bucket: it has no lock, and its objects cannot grow or be replaced."""
 
-from __future__ import annotations
-
 import errno
 import tempfile
 from collections.abc import Callable

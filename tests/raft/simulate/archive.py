@@ -1,7 +1,5 @@
 """A member's `LogArchive`. Like the server's, it reads one page per request, and may refuse in favor of a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The simulated network, which drops, duplicates, delays and reorders messages, and cuts links in either direction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 from typing import TYPE_CHECKING

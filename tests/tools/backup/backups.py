@@ -1,7 +1,5 @@
 """Backs up a cluster in memory to real files, and reads them with the real commands."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

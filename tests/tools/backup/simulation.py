@@ -5,8 +5,6 @@
 Every point that the backup restores must equal the model, and no time that it reports may be optimistic.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import sys
