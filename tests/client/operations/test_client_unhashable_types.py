@@ -1,6 +1,6 @@
 """A `value_type` may be unhashable, as it is whenever its metadata is."""
 
-from __future__ import annotations  # many programs still have it
+from __future__ import annotations  # noqa: TID251 # many programs still have it
 
 from dataclasses import dataclass
 from typing import Annotated, Any

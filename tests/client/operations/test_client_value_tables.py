@@ -1,6 +1,6 @@
 """Tables of typed values: fields that `==` ignores, and Pydantic types behind aliases."""
 
-from __future__ import annotations  # many programs still have it
+from __future__ import annotations  # noqa: TID251 # many programs still have it
 
 import itertools
 import math
@@ -14,7 +14,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar  # noqa: TID251 # as below
 
 import attrs
 import msgspec

@@ -1,6 +1,6 @@
 """Typed values, and mirrors that reflect the caller's own writes."""
 
-from __future__ import annotations  # many programs still have it
+from __future__ import annotations  # noqa: TID251 # many programs still have it
 
 import math
 import pickle

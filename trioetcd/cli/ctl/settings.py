@@ -3,7 +3,7 @@
 A flag overrides its `ETCDCTL_*` variable, whereas etcdctl rejects setting both.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 # annotations name types that only checkers import
 
 import shlex
 import sys

@@ -4,7 +4,7 @@ Behind a balancer, they may lead to different members. The pool therefore rememb
 failed, and a trial (see `trial`) probes a connection to one of them.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 # annotations name types that only checkers import
 
 import math
 from collections.abc import AsyncIterator, Callable

@@ -7,7 +7,7 @@ time, and an outage loses no progress.
 The caller never waits inside the S3 client, where it could not handle a signal.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 # the method `list` hides the builtin
 
 import errno
 import tempfile

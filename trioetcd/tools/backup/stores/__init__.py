@@ -3,7 +3,7 @@
 `bucket.py` and `encryption.py` need the `backup` extra, so they are imported only when they are used.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 # the method `list` hides the builtin
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -4,7 +4,7 @@ obstore can measure the progress of a download, but not of an upload. The timeou
 size and on the speed of earlier uploads, and grows after each attempt that times out.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 # the method `list` hides the builtin
 
 import errno
 import os

@@ -1,6 +1,6 @@
 """A `Store` in a local directory. Only its owner can read the files."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 # the method `list` hides the builtin
 
 import errno
 import os
