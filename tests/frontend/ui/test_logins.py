@@ -113,6 +113,7 @@ async def test_a_login_after_a_restart_looks_usable_and_keeps_the_drafts(server:
         await says(page, "not responding", "#state")
         await page.value("sessionStorage.setItem('trioetcd-token', 'forgotten.1')")
         server.spawn()
+        server.wait_ready()
         await page.wait("document.querySelector('.login')")
         assert await page.value("getComputedStyle(document.querySelector('main')).opacity") == "1"
         assert await page.value(texts(".notice")) == []

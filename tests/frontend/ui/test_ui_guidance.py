@@ -31,6 +31,7 @@ from tests.harness.servers import Server, lone_member, running
 from tests.process.client import b64, call, put
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli import main
+from trioetcd.client import connect
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -58,6 +59,12 @@ REFUSE = """{
     window.fetch = async (url, options) =>
         url.endsWith("kv/txn") ? Response.json({ message: %s }, { status: 503 }) : working(url, options);
 }"""
+
+# The start revisions of the searches for a deletion, each of which makes the member read all later revisions.
+SEARCHES = (
+    r"""sent.filter((one) => one.includes("NOPUT")).map((one) => Number(one.match(/start_revision\D+(\d+)/)[1]))"""
+)
+RETURN_TO_TAB = "document.dispatchEvent(new Event('visibilitychange'))"
 
 
 @pytest.fixture
@@ -128,6 +135,57 @@ async def test_a_deleted_key_has_its_history_and_names_undo(server: Server, tmp_
         await shows(page, "second")
         assert "undo" not in await page.value("document.body.innerText")
     assert stored(server, "gone") == "second"
+
+
+async def add_revisions(server: Server, count: int) -> None:
+    async def write(numbers: range) -> None:
+        for _ in numbers:
+            await client.put("other", "")
+
+    async with connect([server.client_url]) as client, trio.open_nursery() as nursery:
+        for first in range(100):
+            nursery.start_soon(write, range(first, count, 100))
+
+
+async def test_a_long_history_is_searched_only_on_request_and_only_once(server: Server, tmp_path) -> None:
+    put(server, "gone", "old")
+    call(server, "/v3/kv/deleterange", {"key": b64("gone")})
+    await add_revisions(server, 10_100)
+    now = put(server, "other", "")
+    listed = f"{texts('.history li > :nth-child(2)')}.join()"
+    async with dashboard(server, tmp_path, "keys?key=gone") as page:
+        await page.wait(f"{SEARCHES}.length")
+        assert await page.value(SEARCHES) == [now - 10_000 + 1]
+        await says(page, "have not been searched", ".past")
+        await picture(page, "deleted-long-ago")
+        await page.click(link("Search"))
+        await page.wait(f"{listed} === 'deleted,old'")
+
+        put(server, "other", "")
+        await page.value(f"sent.length = 0; {RETURN_TO_TAB}")
+        await page.wait(f"{SEARCHES}.length")
+        put(server, "gone", "new")
+        await page.wait(f"{listed} === 'new,deleted,old'")
+        assert await page.value(SEARCHES) == [now + 1]
+
+        await go(page, "keys?key=never")
+        await page.click(link("Search"))
+        await says(page, "has no deletion", ".past")
+
+
+async def test_a_missing_key_shows_a_deletion_that_the_tab_missed(server: Server, tmp_path) -> None:
+    put(server, "gone", "old")
+    call(server, "/v3/kv/deleterange", {"key": b64("gone")})
+    listed = f"{texts('.history li > :nth-child(2)')}.join()"
+    async with dashboard(server, tmp_path, "keys?key=gone") as page:
+        await page.wait(f"{listed} === 'deleted,old'")
+        await page.value(
+            f"Object.defineProperty(document, 'hidden', {{ value: true, writable: true }}); {RETURN_TO_TAB}"
+        )
+        put(server, "gone", "missed")
+        call(server, "/v3/kv/deleterange", {"key": b64("gone")})
+        await page.value(f"document.hidden = false; {RETURN_TO_TAB}")
+        await page.wait(f"{listed} === 'deleted,missed'")
 
 
 async def test_a_user_with_one_prefix_lands_in_it(server: Server, tmp_path) -> None:

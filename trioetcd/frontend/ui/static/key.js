@@ -157,8 +157,9 @@ export class KeyPane {
       await editor.read(signal);
       this.isLive = true;
       this.draw();
-      history.resume(editor.latest, editor.latestAt);
-      for await (const events of watch({ key: toBase64(editor.key) }, editor.latestAt, signal)) {
+      const { latest, latestAt } = editor;
+      await history.resume(latest, latestAt, signal);
+      for await (const events of watch({ key: toBase64(editor.key) }, latestAt, signal)) {
         const entries = events.map(({ type, kv }) => ({ revision: BigInt(kv.mod_revision), version: type === "DELETE" ? null : versionOf(kv) }));
         history.add(entries);
         editor.observe(entries.at(-1).version, entries.at(-1).revision);
