@@ -114,6 +114,7 @@ async def test_a_change_of_user_without_the_login_form_clears_the_page(server: S
         await fill(page, "secret-draft")
         await page.value(f"sessionStorage.setItem('trioetcd-token', {token!r})")
         await says(page, "Log out ann", "#logout")
+        assert "unsaved edits" in await page.value("document.querySelector('#notices').innerText")
         await page.value(RECORD)
         await visit_every_view(page)
         assert await page.value("check()") == []

@@ -139,7 +139,9 @@ const viewAddress = () => location.hash.split("?")[0] || "#/"; // without the na
 /** Create the views. Only the same user gets back a suspended session, unless there is no authentication to hide anything. */
 function startSession(cluster) {
   views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
-  if (suspended && (!cluster.auth || cluster.user === heirOf(suspended))) {
+  const isResumed = suspended && (!cluster.auth || cluster.user === heirOf(suspended));
+  const isEditLost = !isResumed && suspended?.editors.some((editor) => editor.isEdited);
+  if (isResumed) {
     views.keys.pane.adopt(suspended.editors);
     if (suspended.address.split("?")[0] === location.hash) history.replaceState(null, "", suspended.address);
   } else if (suspended?.address === location.hash) {
@@ -147,6 +149,8 @@ function startSession(cluster) {
   }
   suspended = null;
   show();
+  // A client certificate changes the user without the login form, which would have warned of this.
+  if (isEditLost) notice("view", "warn", "The user has changed, so the unsaved edits of the previous session were discarded.");
 }
 
 /** Stop the session's requests, and remove all that it displayed. */
