@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from trioetcd.config import InitialMember, MemberConfig, parse_url
-from trioetcd.node.identity.standing import Stop
+from trioetcd.node.identity.conflicts import Stop
 from trioetcd.node.identity.statement import Meeting, Statement
 from trioetcd.startup.rules.decision import StartRefusal, decide
 from trioetcd.startup.rules.joining import Joining

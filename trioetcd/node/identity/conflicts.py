@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -34,6 +34,16 @@ def how_to_resolve(reason: str) -> str:
     """Return the remedy for a log line about a peer with another history."""
     cure = how_to_finish_restore(reason)
     return f"{cure}; otherwise, {_HOW_TO_CHOOSE}" if cure else _HOW_TO_CHOOSE
+
+
+class Stop(NamedTuple):
+    """This member must stop. If the reason `is_proven`, it is stored."""
+
+    reason: str
+    is_proven: bool
+    has_lost_directory: bool = False
+    is_listed: bool = True
+    """Whether the other side lists this member, which decides how it can rejoin."""
 
 
 class Conflicts:

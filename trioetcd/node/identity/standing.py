@@ -16,12 +16,12 @@ Peers keep what they witnessed in memory, so a rollback goes unnoticed if all of
 """
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
 from trioetcd.log import Logger
-from trioetcd.node.identity.conflicts import Conflicts, how_to_resolve
+from trioetcd.node.identity.conflicts import Conflicts, Stop, how_to_resolve
 from trioetcd.node.identity.foreign_peers import ForeignPeers
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
@@ -41,16 +41,6 @@ PEER_MISPLACED: Final = "the peer runs on another data directory than the one th
 OWN_MISPLACED: Final = "the peer has recorded another data directory for this member"
 
 _VOTES: Final = frozenset({MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
-
-
-class Stop(NamedTuple):
-    """This member must stop. If the reason `is_proven`, it is stored."""
-
-    reason: str
-    is_proven: bool
-    has_lost_directory: bool = False
-    is_listed: bool = True
-    """Whether the other side lists this member, which decides how it can rejoin."""
 
 
 class MustStop(Exception):

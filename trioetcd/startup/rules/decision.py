@@ -13,9 +13,9 @@ from typing import NamedTuple
 from trioetcd.config import MemberConfig, StartRefused, how_to_rejoin, how_to_replace, urls_except, urls_overlap
 from trioetcd.config.advice import Command, advise, message_of, then
 from trioetcd.config.version import too_old
+from trioetcd.node.identity.conflicts import Stop
 from trioetcd.node.identity.own_record import chosen_peer_urls, has_moved, owner_of_flags
 from trioetcd.node.identity.sides import difference, is_misplaced
-from trioetcd.node.identity.standing import Stop
 from trioetcd.node.identity.statement import Program, Statement
 from trioetcd.startup.rules.addresses import Occupant, Presence, who_is_at
 from trioetcd.startup.rules.initial_cluster import initial_members, own_member

@@ -10,8 +10,8 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from trioetcd.config.advice import Command, advise, then
+from trioetcd.node.identity.conflicts import Stop
 from trioetcd.node.identity.sides import difference, has_same_origin
-from trioetcd.node.identity.standing import Stop
 from trioetcd.node.identity.statement import Statement
 from trioetcd.startup.rules.facts import Fact, facts_about
 

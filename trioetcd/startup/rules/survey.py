@@ -23,7 +23,8 @@ import trio
 from trioetcd.api.errors import ApiError
 from trioetcd.config import urls_except
 from trioetcd.node.consensus.reads import LinearizableReads
-from trioetcd.node.identity.standing import Standing, Stop
+from trioetcd.node.identity.conflicts import Stop
+from trioetcd.node.identity.standing import Standing
 from trioetcd.node.identity.statement import Statement, StatementSource, is_founder
 from trioetcd.node.leadership import Leadership
 from trioetcd.node.membership import MembershipView
