@@ -82,7 +82,7 @@ WHEN_FULL = {
             "seconds."
         ),
         "TimeToLive calls in flight to the leader": (
-            "Further ones share a batch. Those with many keys wait, up to the request timeout. Renewals do not."
+            "Beyond two, they share a batch. Those with many keys wait, up to the request timeout. Renewals do not."
         ),
         "Remembered clients that have no connection": "The client that left first is forgotten.",
         "Large requests being decoded": "Further large requests wait.",
