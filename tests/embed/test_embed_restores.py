@@ -10,6 +10,7 @@ import trio
 
 from tests.client.flavors import FLAVORS
 from tests.embed.flavors import EMBED
+from trioetcd.api import messages as m
 from trioetcd.client import Client
 from trioetcd.embed import StartRefused, embed
 from trioetcd.startup.restore import pending_restore
@@ -19,6 +20,8 @@ from trioetcd.storage.disk.filesystem import OsFileSystem
 pytestmark = pytest.mark.slow
 
 FAST = {"heartbeat_interval": 20, "election_timeout": 200, "strict_reconfig_check": False}
+FIRST: dict[str, Any] = {"name": "a", "listen_peer_urls": "unix://a:1", "listen_client_urls": "unix://a:2", **FAST}
+SECOND: dict[str, Any] = {"name": "b", "listen_peer_urls": "unix://b:1", "join": ["unix://a:2"], **FAST}
 SNAPSHOT = Path("backup.snap")
 
 
@@ -62,13 +65,11 @@ def test_the_next_start_restores_once_and_keeps_the_former_data(flavor: str, cap
 
 
 async def test_a_member_that_had_joined_restarts_with_the_same_settings() -> None:
-    first = {"name": "a", "listen_peer_urls": "unix://a:1", "listen_client_urls": "unix://a:2", **FAST}
-    second = {"name": "b", "listen_peer_urls": "unix://b:1", "join": ["unix://a:2"], **FAST}
-    async with embed("a", **first) as a, embed("b", **second):
+    async with embed("a", **FIRST) as a, embed("b", **SECOND):
         await save_and_write(a)
     leave("a", "b")
     for _ in range(2):
-        async with embed("a", wait_ready=False, **first), embed("b", **second) as b:
+        async with embed("a", wait_ready=False, **FIRST), embed("b", **SECOND) as b:
             assert await b.get_value("k") == b"saved"
             assert sorted(one.name for one in (await b.member_list()).members) == ["a", "b"]
 
@@ -80,6 +81,39 @@ async def test_a_restored_cluster_of_one_still_cannot_join_another() -> None:
     with pytest.raises(StartRefused, match="cannot join another one"):
         async with embed("data", join=["unix://b:2"], listen_peer_urls="unix://a:1"):
             pass
+
+
+async def test_a_member_that_was_restored_alone_cannot_join_another_cluster_after_growing() -> None:
+    async with embed("a", **FIRST) as a:
+        await save_and_write(a)
+    leave("a")
+    async with embed("a", **FIRST), embed("b", **SECOND):
+        pass
+    with pytest.raises(StartRefused, match="cannot join another one"):
+        async with embed("a", join=["unix://c:2"], wait_ready=False, **FIRST):
+            pass
+
+
+async def test_the_only_voter_of_a_restored_cluster_cannot_join_another() -> None:
+    async with embed("a", **FIRST) as a:
+        await save_and_write(a)
+    leave("a")
+    async with embed("a", **FIRST) as a:
+        await a.call(m.MemberAddRequest(peerURLs=["unix://b:1"], isLearner=True))
+    with pytest.raises(StartRefused, match="cannot join another one"):
+        async with embed("a", join=["unix://c:2"], **FIRST) as a:
+            await a.put("k", "written beside the cluster that it was told to join")
+
+
+async def test_a_member_that_had_joined_and_is_restored_alone_is_told_to_leave_out_join() -> None:
+    async with embed("a", **FIRST) as a, embed("b", **SECOND):
+        await save_and_write(a)
+    leave_snapshot(SNAPSHOT, Path("b"), OsFileSystem(), listing="b=unix://b:1", check_hash=True)
+    with pytest.raises(StartRefused, match="To keep this data, restart with the original settings but without join="):
+        async with embed("b", **SECOND):
+            pass
+    async with embed("b", **SECOND | {"join": ()}) as b:
+        assert await b.get_value("k") == b"saved"
 
 
 async def test_the_host_runs_during_a_restore_and_can_cancel_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,23 +11,25 @@ from trioetcd.storage.members import compute_cluster_id
 
 _REMEDY = (
     "To become part of that cluster, use an empty data directory. To keep this data, restart with the original "
-    "settings, and start the other members with join=. If this member had no URLs, first give it listen_peer_urls and "
-    "listen_client_urls, and register the peer URL with a MemberUpdateRequest (see docs/EMBEDDING.md)"
+    "settings but without join=, and start the other members with join=. If this member had no URLs, first give it "
+    "listen_peer_urls and listen_client_urls, and register the peer URL with a MemberUpdateRequest "
+    "(see docs/EMBEDDING.md)"
 )
 
 
 def check_identity(config: MemberConfig, recovered: Recovered, *, joins: bool, has_peer_urls: bool) -> None:
     """Raise StartRefused if the member would ignore its settings, or could not be reached by its cluster."""
     others = [one for one in recovered.machine.members.members() if one.id != recovered.member_id]
-    if not has_peer_urls and not config.force_new_cluster and any(not one.is_learner for one in others):
+    has_other_voters = any(not one.is_learner for one in others)
+    if not has_peer_urls and not config.force_new_cluster and has_other_voters:
         raise StartRefused(
             f"{config.data_dir} belongs to a cluster with other members, so this member needs its peer URL: "
             "pass the original initial_cluster or listen_peer_urls"
         )
     if recovered.has_joined and config.initial_cluster_state == "existing":
         return
-    if joins and others and recovered.machine.lineage.record.seed_index:
-        return  # a restore makes every member a founder, including those that had joined
+    if joins and has_other_voters and _was_restored_with_others(recovered):
+        return  # it may have joined before the restore, which makes every member a founder
     if joins:
         raise StartRefused(f"{config.data_dir} has founded a cluster, so it cannot join another one. {_REMEDY}")
     if recovered.has_joined and not recovered.machine.members.knows(recovered.member_id):
@@ -43,3 +45,9 @@ def check_identity(config: MemberConfig, recovered: Recovered, *, joins: bool, h
             f"{config.data_dir} belongs to a different cluster than initial_cluster describes: its members do not "
             f"include {', '.join(strangers)}. {_REMEDY}"
         )
+
+
+def _was_restored_with_others(recovered: Recovered) -> bool:
+    """The cluster's ID derives from its founders, so it still shows this after the membership has changed."""
+    is_only_founder = recovered.cluster_id == compute_cluster_id([recovered.member_id])
+    return bool(recovered.machine.lineage.record.seed_index) and not is_only_founder
