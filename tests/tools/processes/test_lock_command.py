@@ -30,6 +30,16 @@ main(sys.argv[1:])
 """
 WITHOUT_PROC = "from trioetcd.tools.processes import descendants; descendants._has_proc = lambda: False"
 WITH_TERMINAL = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0)"
+STALLED_START = """
+import trio
+async def start_and_stall(command, start=trio.lowlevel.open_process, **options):
+    process = await start(command, **options)
+    if command[0] == "sh":
+        await trio.sleep_forever()
+    return process
+trio.lowlevel.open_process = start_and_stall
+"""
+"""`lock` never learns that its command has started."""
 STEP = """
 trap 'trap "" INT TERM; touch cleaning; read _ < finish; touch cleaned; exit' INT TERM
 echo $$ > pid; mv pid started
@@ -156,6 +166,7 @@ def test_no_step_outlives_a_lost_lease(server: MemoryServer, *, is_stopping: boo
         pytest.param("sh step; touch next", "", id="step"),
         pytest.param("(setsid sh step &); sleep 100", "", id="orphan"),
         pytest.param("exec env -i PATH=$PATH sh -c 'sh step; touch next'", "", id="env"),
+        pytest.param("exec env -i PATH=$PATH sh -c 'sh step; touch next'", STALLED_START, id="env-at-start"),
         pytest.param("sh step; touch next", WITHOUT_PROC, id="ps"),
     ],
 )
@@ -166,6 +177,24 @@ def test_no_step_outlives_a_killed_lock(server: MemoryServer, script: str, setup
         process.kill()
         until(lambda: not is_running(step()), "the end of the step")
     assert not Path("next").exists()
+
+
+DEAD_GUARD = """
+from trioetcd.tools.processes import guard
+async def start_and_kill(start=guard._start):
+    process = await start()
+    process.kill()
+    await process.wait()
+    return process
+guard._start = start_and_kill
+"""
+
+
+@pytest.mark.slow
+def test_a_command_runs_with_the_default_sigpipe_although_the_guard_has_died(server: MemoryServer) -> None:
+    line = [sys.executable, "-c", PROGRAM.format(DEAD_GUARD), f"--endpoints={server.endpoints[0]}", "lock", "l"]
+    done = subprocess.run([*line, "sh", "-c", "touch ran; kill -PIPE $$"], check=False, timeout=SECONDS_MAX)
+    assert (Path("ran").exists(), done.returncode) == (True, 128 + signal.SIGPIPE)
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ The guard's command line does not name this package, so a `pkill -f` that is mea
 """
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -64,6 +65,20 @@ async def open_guard(variable: bytes, grace_seconds: float) -> AsyncIterator[Cal
         with trio.CancelScope(shield=True):
             await guard.wait()
             await pipe.aclose()
+
+
+def self_reporting(report: Callable[[Sequence[Process]], None]) -> Callable[[], None] | None:
+    """Return a `preexec_fn` with which a child reports itself, because its parent may die before it learns the ID.
+
+    The child holds the pipe open until its `exec`, so the guard cannot act before it has read that report.
+    """
+
+    def report_self() -> None:
+        signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # a guard that has died must not kill the child
+        report([Process(os.getpid())])
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+
+    return report_self if os.name == "posix" else None
 
 
 async def _start() -> trio.Process | None:

@@ -24,8 +24,8 @@ from trioetcd.client import Lock
 from trioetcd.client.blocks import background
 from trioetcd.tools.errors import ToolFailed
 from trioetcd.tools.processes import stopping
-from trioetcd.tools.processes.descendants import Descendants, Process, adopting_orphans
-from trioetcd.tools.processes.guard import open_guard
+from trioetcd.tools.processes.descendants import Descendants, adopting_orphans
+from trioetcd.tools.processes.guard import open_guard, self_reporting
 from trioetcd.util.stop_requests import open_stop_requests
 
 _GRACE_SECONDS: Final = 5.0
@@ -49,11 +49,14 @@ async def run_locked(command: Sequence[str], lock: Lock, inherited: Mapping[str,
                 # The command inherits this process's descriptors, because `<(...)` passes a pipe as one. As with
                 # etcdctl, its input is empty, so that it cannot consume the input of a loop that runs `lock`.
                 child = await trio.lowlevel.open_process(
-                    [*command], env=environment, stdin=subprocess.DEVNULL, close_fds=False
+                    [*command],
+                    env=environment,
+                    stdin=subprocess.DEVNULL,
+                    close_fds=False,
+                    preexec_fn=self_reporting(report),
                 )
             except OSError as error:
                 raise ToolFailed(f"{error.filename or command[0]}: {error.strerror or error}") from None
-            report([Process(child.pid)])
             run = _Run(Descendants(child, unrelated, report), witness)
             try:
                 return await run.supervise(signals)
