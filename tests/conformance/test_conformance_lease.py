@@ -41,8 +41,8 @@ GRANT = (
     case("a negative ID", grant(TTL=50, ID=-7), revoke(-7)),
     case("the largest ID", grant(TTL=50, ID=2**63 - 1), revoke(2**63 - 1)),
     case(
-        "field names in lower case",
-        Call("/v3/lease/grant", {"ttl": 50, "id": 99}, hide=("ID",), save={"LEASE": "ID"}),
+        "field names in lower case",  # without `TTL`, we refuse `ttl` (`test_json_misleading.py`)
+        Call("/v3/lease/grant", {"TTL": 60, "ttl": 50, "id": 99}, hide=("ID",), save={"LEASE": "ID"}),
         revoke("$LEASE"),
     ),
     case("a non-numeric TTL", grant(TTL="x")),
