@@ -78,7 +78,7 @@ def self_reporting(report: Callable[[Sequence[Process]], None]) -> Callable[[], 
         report([Process(os.getpid())])
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 
-    return report_self if os.name == "posix" else None
+    return None if sys.platform == "win32" else report_self
 
 
 async def _start() -> trio.Process | None:
