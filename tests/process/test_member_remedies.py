@@ -17,7 +17,6 @@ from tests.process.operating import add_flags, run
 from tests.process.progress import wait_until
 from tests.process.small_disk import small_disk
 from tests.third_party.etcdctl import released_etcdctl
-from trioetcd.config import StartRefused
 from trioetcd.embed.blocking import embed
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -91,8 +90,8 @@ def test_inspecting_and_importing_a_directory_of_etcd(tmp_path):
     with running(etcd):
         put(etcd, "a", "1")
     inspect, command = re.findall("`(.*?)`", run("check", etcd.data_dir))
-    with pytest.raises(StartRefused, match=f"'{command}' can import it"), embed(etcd.data_dir):
-        pass  # unlike `serve`, an embedded member does not convert the directory
+    with embed(shutil.copytree(etcd.data_dir, tmp_path / "copy")) as client:  # it converts the directory itself
+        assert client.get_value("a") == b"1"
     status = [released_etcdctl().with_name(inspect), "snapshot", "status", etcd.data_dir / "member/snap/db"]
     subprocess.run(status, check=True, capture_output=True)
     flags = [one for one in member.command if re.match("--(name|data-dir|initial-)", one)]

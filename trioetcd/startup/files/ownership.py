@@ -72,8 +72,7 @@ def check_owner(filesystem: FileSystem, data_dir: Path, log: Logger, *, may_be_p
             _check_format(filesystem, data_dir / OWNER_FILE)
         return
     if owner is not None:
-        hint = "; 'trioetcd utl import' can import it" if owner == "etcd" else ""
-        raise StartRefused(f"{data_dir} is the data directory of {owner}: give this member another --data-dir{hint}")
+        raise StartRefused(f"{data_dir} is the data directory of {owner}: give this member another --data-dir")
     names = set(filesystem.list_directory(data_dir)) - _PART_OF_A_VOLUME
     if foreign := sorted(names - {LOCK_FILE, CERTIFICATES, MEMBER, UNFINISHED_OWNER_FILE}):
         log.warning(
