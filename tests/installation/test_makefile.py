@@ -184,7 +184,7 @@ def test_clean_removes_only_environments_that_make_created(clone: Path, tmp_path
     [
         ("serve", {"."}),
         ("format", {"format"}),
-        ("docs", {"docs"}),
+        ("docs", {".", "docs"}),  # the site has the help of every command
         ("lint", {".", "lint"}),
         ("test", {".", "lint", "test"}),
         ("bench", {".", "lint", "test", "bench"}),
