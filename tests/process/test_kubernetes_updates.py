@@ -67,6 +67,11 @@ class ControlPlane:
     def images(self) -> dict[str, str]:
         return {pod["metadata"]["name"]: pod["spec"]["containers"][0]["image"] for pod in self.get(PODS)["items"]}
 
+    def evict(self, name: str) -> str:
+        """Request an eviction, as a drain of the Pod's node does, and return the response."""
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+        return self._api.request("POST", f"{PODS}/{name}/eviction", eviction)[1]
+
     def report(self, name: str, *, image: str, is_ready: bool) -> None:
         """Wait until the Pod exists with this image, and report that it is running."""
         wait_for(lambda: self.images().get(name) == image or None, name, seconds_max=SECONDS_MAX, every=0.1)
@@ -113,12 +118,13 @@ def test_an_update_never_stops_a_pod_while_another_is_unready(plane: ControlPlan
     (script,) = blocks("Updating")
     log = tmp_path / "update.log"
     with process(["sh", "-c", script.replace("contrib/", f"{REPOSITORY}/contrib/")], log, plane.environment) as update:
-        wait_for(lambda: "disruption budget" in log.read_text() or None, "a refusal", seconds_max=SECONDS_MAX)
-        assert plane.images() == dict.fromkeys(NAMES, old)
-        plane.report("trioetcd-0", image=old, is_ready=True)
-        for number, name in reversed(list(enumerate(NAMES))):
+        order = ["trioetcd-0", "trioetcd-2", "trioetcd-1"]  # the update may be what cures the unready Pod
+        for number, name in enumerate(order):
             plane.report(name, image=new, is_ready=False)
-            assert [plane.images()[lower] for lower in NAMES[:number]] == [old] * number
+            if number == 0:
+                wait_for(lambda: "other than trioetcd-2" in log.read_text() or None, "a wait", seconds_max=SECONDS_MAX)
+                assert "disruption budget" in plane.evict("trioetcd-2")
+            assert {plane.images()[later] for later in order[number + 1 :]} <= {old}
             plane.report(name, image=new, is_ready=True)
         assert update.wait(SECONDS_MAX) == 0
 
