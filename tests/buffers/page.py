@@ -82,7 +82,7 @@ WHEN_FULL = {
             "seconds."
         ),
         "TimeToLive calls in flight to the leader": (
-            "Beyond two, they share a batch. Those with many keys wait, up to the request timeout. Renewals do not."
+            "Only those with many keys count, and they wait, up to the request timeout. Renewals do not."
         ),
         "Remembered clients that have no connection": "The client that left first is forgotten.",
         "Large requests being decoded": "Further large requests wait.",
