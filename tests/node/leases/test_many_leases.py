@@ -164,9 +164,10 @@ async def test_a_keep_alive_stream_delivers_earlier_responses_before_failing_wit
 async def test_a_forwarded_lease_request_is_retried_on_the_new_leader(autojump_clock: MockClock, fault, request_):
     async def call(member):
         assert (await ask(member, request_)).TTL > 0
+        assert member.parts.leadership.lead != leader.id
         assert trio.current_time() - member.parts.leadership.elected_at <= 4 * RTT_SECONDS
 
-    async with distant_cluster(3, RTT_SECONDS) as cluster:
+    async with distant_cluster(5, RTT_SECONDS) as cluster:  # the leader of three would respond without a round
         await grant(cluster, 1, ttl=60)
         leader = await cluster.wait_leader()
         for follower in cluster.others(leader):
