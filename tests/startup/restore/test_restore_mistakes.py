@@ -38,8 +38,9 @@ def restore(file: Path, data_dir: Path, *extra: str) -> str:
 
 
 def test_restore_describes_the_file(source: Server, tmp_path: Path) -> None:
-    assert "has 1 key, and clients will need no login" in restore(source.directory / "one", tmp_path)
-    assert "has 2 keys, and clients will need a login" in restore(source.directory / "closed", tmp_path)
+    unless = "unless the member's settings have a root password, which then replaces any root user."
+    assert f"has 1 key, and clients will need no login, {unless}" in restore(source.directory / "one", tmp_path)
+    assert "has 2 keys, and clients will need a login." in restore(source.directory / "closed", tmp_path)
 
 
 @pytest.mark.parametrize("place", ["..", "member", "member/wal", "member/new"])
