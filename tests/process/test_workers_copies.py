@@ -1,0 +1,266 @@
+"""Semaphores and delayed items in use, while `undo`, `import` or a standby copies their keys on real members."""
+
+import json
+import subprocess
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from queue import Empty
+
+import pytest
+import trio
+from click.testing import Result
+
+from tests.harness.servers import REPOSITORY, Server, free_ports, lone_member, running
+from tests.process.operating import PROGRAM
+from tests.process.switching import run
+from trioetcd.api import messages as m
+from trioetcd.client import Client, LeaseLost, connect
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+LONG = 600
+"""A delay or TTL that no test outlasts."""
+WAIT_SECONDS = 60
+SLOTS, LIMIT = "app/slots", 2
+JOBS, ITEMS, TIMERS = "app/jobs", b"app/__jobs/~~item/", b"app/__jobs/~~claim/"
+
+
+@pytest.fixture
+def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with running(server := lone_member("trioetcd", tmp_path / "source")):
+        yield server
+
+
+async def command(server: Server, line: str, *, exit_code: int = 0) -> Result:
+    """Run a command in a thread, so that the callers of the semaphore keep running."""
+    result = await trio.to_thread.run_sync(run, *line.split(), f"--endpoints={server.client_url}")
+    assert result.exit_code == exit_code, result.output
+    return result
+
+
+async def wait_until(condition: Callable[[], Awaitable[object]]) -> None:
+    with trio.fail_after(WAIT_SECONDS):
+        while not await condition():  # noqa: ASYNC110 # another process changes the state
+            await trio.sleep(0.05)
+
+
+async def locks(server: Server) -> list[tuple[str, str]]:
+    rows = json.loads((await command(server, "locks -w json")).stdout)["locks"]
+    return [(row["owner"].removesuffix(f" (limit {LIMIT})"), row["state"]) for row in rows]
+
+
+class Callers:
+    """Tasks that each take a slot of the semaphore, and keep it until they are told to leave."""
+
+    def __init__(self, client: Client, nursery: trio.Nursery) -> None:
+        self._client, self._nursery = client, nursery
+        self._states: dict[str, str] = {}
+        self._scopes: dict[str, trio.CancelScope] = {}
+        self.keys: dict[str, m.KeyValue] = {}
+
+    async def join(self, *owners: str) -> None:
+        async def is_queued() -> bool:
+            pairs = (await self._client.get(f"{SLOTS}/", prefix=True)).kvs
+            self.keys |= {pair.value.split()[0].decode(): pair for pair in pairs}
+            return self._states.keys() <= self.keys.keys()
+
+        for owner in owners:
+            self._states[owner], self._scopes[owner] = "waits", trio.CancelScope()
+            self._nursery.start_soon(self._hold, owner)
+            await wait_until(is_queued)
+
+    def leave(self, owner: str) -> None:
+        self._scopes[owner].cancel()
+
+    async def expect(self, **states: str) -> None:
+        async def has_settled() -> bool:
+            return self._states == states
+
+        with suppress(trio.TooSlowError):
+            await wait_until(has_settled)
+        assert self._states == states
+
+    async def _hold(self, owner: str) -> None:
+        try:
+            with self._scopes[owner]:
+                async with self._client.semaphore(SLOTS, LIMIT, ttl=LONG, owner=owner):
+                    self._states[owner] = "holds"
+                    await trio.sleep_forever()
+            del self._states[owner]
+        except LeaseLost:
+            self._states[owner] = "lost"
+
+
+@asynccontextmanager
+async def open_callers(client: Client) -> AsyncIterator[Callers]:
+    async with trio.open_nursery() as nursery:
+        yield Callers(client, nursery)
+        nursery.cancel_scope.cancel()
+
+
+async def delay(client: Client, value: str) -> m.KeyValue:
+    """Put a delayed item, and return the key of its timer. Revoking that key's lease makes the item due."""
+    await client.queue(JOBS).put(value, delay=LONG)
+    return max((await client.get(TIMERS, prefix=True)).kvs, key=lambda pair: pair.create_revision)
+
+
+def item_of(timer: m.KeyValue) -> bytes:
+    return timer.key.replace(TIMERS, ITEMS)
+
+
+async def drain(client: Client) -> list[bytes]:
+    """Take all items that are due, and return their values in sorted order."""
+    values = []
+    with suppress(Empty):
+        while True:
+            values.append(await client.queue(JOBS).get_nowait())
+    return sorted(values)
+
+
+@pytest.mark.parametrize("flags", ["", "--overwrites --keep-registrations"])
+async def test_undo_revives_no_slot_of_a_semaphore_in_use(member: Server, flags: str) -> None:
+    async with connect(member.client_url) as client, open_callers(client) as callers:
+        await client.put("app/setting", "v")
+        crashed = await client.lease_grant(LONG, lease_id=7)
+        await client.put(f"{SLOTS}/7", f"crashed (limit {LIMIT})", lease=crashed)
+        await callers.join("a", "b", "c", "d", "e")
+        await callers.expect(a="holds", b="waits", c="waits", d="waits", e="waits")
+
+        # The leases of `crashed` and `e` outlive their keys, so only the form of those keys stops `undo`.
+        first = (await client.delete(callers.keys["e"].key)).header.revision
+        await client.delete(f"{SLOTS}/7")
+        await callers.expect(a="holds", b="holds", c="waits", d="waits", e="waits")
+        await client.put(callers.keys["a"].key, "overwritten")
+        await callers.expect(a="lost", b="holds", c="holds", d="waits", e="waits")
+        last = (await client.delete("app/setting")).header.revision
+
+        undone = await command(member, f"undo {first}..{last} --prefix app/ {flags}")
+        assert await client.get_value("app/setting") == b"v"
+        assert await locks(member) == [("b", "holds"), ("c", "holds"), ("d", "waits")]
+        skipped = undone.stderr.partition("named like the key of a lock")[2]
+        for owner in ("crashed", "e", "a") if flags else ("crashed", "e"):
+            assert callers.keys[owner].key.decode() in skipped
+
+        callers.leave("b")
+        callers.leave("c")
+        await callers.expect(a="lost", d="holds", e="lost")
+        assert await locks(member) == [("d", "holds")]
+
+
+async def test_undo_returns_each_delayed_item_once_or_names_it(member: Server) -> None:
+    async with connect(member.client_url) as client:
+        names = ("deleted", "overwritten", "detached", "due", "consumed", "retried")
+        timers = {name: await delay(client, name) for name in names}
+        first = (await client.put(item_of(timers["overwritten"]), "wrong")).header.revision
+        await client.put(timers["detached"].key, "")  # without its lease, this would hide the item forever
+        await client.put(item_of(timers["consumed"]), "wrong")
+        await client.put(item_of(timers["retried"]), "retried, wrong")
+        for name in ("deleted", "due"):
+            await client.delete(item_of(timers[name]))
+            last = (await client.delete(timers[name].key)).header.revision
+
+        for name in ("due", "consumed"):
+            await client.lease_revoke(timers[name].lease)
+        assert await drain(client) == [b"wrong"]
+        await client.lease_revoke(timers["retried"].lease)
+        async with client.queue(JOBS).claim() as item:
+            item.retry_after(LONG)
+
+        line = f"undo {first}..{last} --prefix app/ --overwrites"
+        assert (await command(member, line, exit_code=1)).stderr.endswith("\n  'app/__jobs/': 5 keys\n")
+        line += " --prefix app/__jobs/"
+        deleted_again = (await command(member, line)).stderr.partition("deleted again:")[2]
+        for name in ("consumed", "retried"):
+            assert item_of(timers[name]).decode() in deleted_again
+        assert await drain(client) == [b"due"]
+        await command(member, line)
+        assert await drain(client) == []
+
+        for timer in (await client.get(TIMERS, prefix=True)).kvs:
+            await client.lease_revoke(timer.lease)
+        assert await drain(client) == [b"deleted", b"detached", b"overwritten", b"retried, wrong"]
+
+
+async def test_undo_does_not_unasked_repeat_the_delayed_items_that_workers_took_in_its_range(member: Server) -> None:
+    async with connect(member.client_url) as client:
+        for name in ("finished", "retried"):
+            await client.lease_revoke((await delay(client, name)).lease)
+        first = (await client.put("app/setting", "v")).header.revision + 1
+        async with client.queue(JOBS).claim() as item:
+            item.retry_after(LONG)
+        await drain(client)
+        last = (await client.delete("app/setting")).header.revision
+
+        for prefix, folder in (("app/", "app/__jobs/"), ("app/__jobs/", ITEMS.decode())):
+            refusal = await command(member, f"undo {first}..{last} --prefix {prefix}", exit_code=1)
+            assert refusal.stderr.endswith(f"\n  '{folder}': 2 keys\n")
+        await command(member, f"undo {first}..{last} --prefix app/ --exclude app/__jobs/")
+        assert await client.get_value("app/setting") == b"v"
+        assert ((await client.get(ITEMS, prefix=True)).count, await drain(client)) == (1, [])
+
+
+async def test_an_import_keeps_the_delays_and_copies_no_slot(member: Server, tmp_path: Path) -> None:
+    target, file = lone_member("trioetcd", tmp_path / "target"), tmp_path / "keys.jsonl"
+    with running(target):
+        async with connect(member.client_url) as client, open_callers(client) as callers:
+            await callers.join("a", "b", "c")
+            timer = await delay(client, "delayed")
+            await client.lease_revoke((await delay(client, "due")).lease)
+            await command(member, f"export {file} --prefix app/")
+            for server in (target, target, member):
+                imported = await command(server, f"import {file} --keep-registrations")
+                assert "skipped 3 keys named like the key of a lock" in imported.stderr
+            assert await locks(member) == [("a", "holds"), ("b", "holds"), ("c", "waits")]
+            await callers.expect(a="holds", b="holds", c="waits")
+        assert await locks(target) == []
+        for server in (target, member):
+            async with connect(server.client_url) as client:
+                assert await drain(client) == [b"due"]
+                assert (await client.lease_time_to_live(timer.lease)).grantedTTL == LONG
+                await client.lease_revoke(timer.lease)
+                assert await drain(client) == [b"delayed"]
+
+
+@contextmanager
+def in_background(line: str) -> Iterator[None]:
+    with subprocess.Popen([*PROGRAM, *line.split()], cwd=REPOSITORY) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+async def test_holders_waiters_and_delays_continue_on_a_promoted_standby(member: Server, tmp_path: Path) -> None:
+    standby, snapshot = lone_member("trioetcd", tmp_path / "standby"), tmp_path / "source.snap"
+    address, source = f"127.0.0.1:{free_ports(1)[0]}", f"--source-endpoints={member.client_url}"
+    gateway = f"gateway start --listen-addr={address} --endpoints="
+    await command(member, f"snapshot save {snapshot}")
+    flags = [flag for flag in standby.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
+    assert (await trio.to_thread.run_sync(run, "standby", "init", snapshot, *flags)).exit_code == 0
+
+    with running(standby), in_background(f"standby follow --endpoints={standby.client_url} {source}"):
+        async with connect(f"http://{address}") as client, open_callers(client) as callers:
+            with in_background(gateway + member.client_url):
+                await callers.join("a", "b", "c", "d")
+                await callers.expect(a="holds", b="holds", c="waits", d="waits")
+                timer = await delay(client, "delayed")
+                await client.lease_revoke((await delay(client, "consumed")).lease)
+                assert await drain(client) == [b"consumed"]
+                await client.queue(JOBS).put("soon", delay=3)
+                promote = f"standby promote --endpoints={standby.client_url} {source} --fence-source"
+                await trio.run_process([*PROGRAM, *promote.split()], cwd=REPOSITORY)  # it needs a main thread
+            with in_background(gateway + standby.client_url):
+                assert await locks(standby) == [("a", "holds"), ("b", "holds"), ("c", "waits"), ("d", "waits")]
+                assert await client.queue(JOBS).get(timeout=WAIT_SECONDS) == b"soon"
+                assert await drain(client) == []
+                await client.lease_revoke(timer.lease)
+                assert await drain(client) == [b"delayed"]
+
+                await callers.expect(a="holds", b="holds", c="waits", d="waits")
+                callers.leave("b")
+                await callers.expect(a="holds", c="holds", d="waits")
+                for owner in "acd":
+                    callers.leave(owner)
+                await callers.expect()
