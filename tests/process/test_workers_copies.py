@@ -16,6 +16,7 @@ from tests.process.operating import PROGRAM
 from tests.process.switching import run
 from trioetcd.api import messages as m
 from trioetcd.client import Client, LeaseLost, connect
+from trioetcd.tools.keys.writer import OPS_MAX
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -124,7 +125,7 @@ async def test_undo_revives_no_slot_of_a_semaphore_in_use(member: Server, flags:
     async with connect(member.client_url) as client, open_callers(client) as callers:
         await client.put("app/setting", "v")
         crashed = await client.lease_grant(LONG, lease_id=7)
-        await client.put(f"{SLOTS}/7", f"crashed (limit {LIMIT})", lease=crashed)
+        await client.put(f"{SLOTS}/7", f"crashed\nowner (limit {LIMIT})", lease=crashed)
         await callers.join("a", "b", "c", "d", "e")
         await callers.expect(a="holds", b="waits", c="waits", d="waits", e="waits")
 
@@ -199,6 +200,29 @@ async def test_undo_does_not_unasked_repeat_the_delayed_items_that_workers_took_
         await command(member, f"undo {first}..{last} --prefix app/ --exclude app/__jobs/")
         assert await client.get_value("app/setting") == b"v"
         assert ((await client.get(ITEMS, prefix=True)).count, await drain(client)) == (1, [])
+
+
+async def test_undo_never_writes_a_delayed_item_before_its_timer(member: Server) -> None:
+    """A waiting consumer would receive the item between the two batches."""
+    async with connect(member.client_url) as client:
+        for _ in range(OPS_MAX):
+            await client.queue(JOBS).put("job", delay=LONG)
+        first, last = [(await client.delete(one, prefix=True)).header.revision for one in (ITEMS, TIMERS)]
+        await command(member, f"undo {first}..{last} --prefix app/__jobs/")
+        written_at = {pair.key: pair.mod_revision for pair in (await client.get(ITEMS, prefix=True)).kvs}
+        timers = (await client.get(TIMERS, prefix=True)).kvs
+        assert sum(timer.mod_revision <= written_at[item_of(timer)] for timer in timers) == OPS_MAX
+
+
+async def test_an_export_never_makes_a_delay_permanent(member: Server, tmp_path: Path) -> None:
+    async with connect(member.client_url) as client:
+        timer, file = await delay(client, "job"), tmp_path / "keys.jsonl"
+        await client.delete("app/", prefix=True)
+        await client.lease_revoke(timer.lease)
+        exported = await command(member, f"export {file} --rev {timer.mod_revision} --keep-ended-leases")
+        await command(member, f"import {file}")
+        assert await drain(client) == [b"job"]
+        assert exported.stderr.endswith(f"skipped 1 key with a lease that has ended:\n  '{timer.key.decode()}'\n")
 
 
 async def test_an_import_keeps_the_delays_and_copies_no_slot(member: Server, tmp_path: Path) -> None:
