@@ -225,6 +225,20 @@ async def test_an_export_never_makes_a_delay_permanent(member: Server, tmp_path:
         assert exported.stderr.endswith(f"skipped 1 key with a lease that has ended:\n  '{timer.key.decode()}'\n")
 
 
+async def test_an_export_never_makes_a_workers_claim_permanent(member: Server, tmp_path: Path) -> None:
+    async with connect(member.client_url) as client:
+        file, lease = tmp_path / "keys.jsonl", await client.lease_grant(LONG)
+        await client.queue(JOBS).put("job")
+        (item,) = (await client.get(f"{JOBS}/", prefix=True)).kvs
+        await client.put("app/__jobs/7", "", lease=lease)  # no item has such a name
+        claimed = await client.put(item.key.replace(b"/jobs/", b"/__jobs/"), "", lease=lease)
+        await client.lease_revoke(lease)
+        await command(member, f"export {file} --rev {claimed.header.revision} --keep-ended-leases")
+        await command(member, f"import {file}")
+        assert (await client.get("app/__jobs/7")).count == 1
+        assert await drain(client) == [b"job"]
+
+
 async def test_an_import_keeps_the_delays_and_copies_no_slot(member: Server, tmp_path: Path) -> None:
     target, file = lone_member("trioetcd", tmp_path / "target"), tmp_path / "keys.jsonl"
     with running(target):

@@ -8,7 +8,7 @@ from trioetcd.client import Client, PermissionDenied, ResourceExhausted
 from trioetcd.client.batches import call_for_each, is_lock, is_place
 from trioetcd.client.transport.failures import is_over_limit
 from trioetcd.tools.keys.lines import KeyLine, LeaseLine, line_text
-from trioetcd.tools.keys.rules import TIMER, Outcome
+from trioetcd.tools.keys.rules import Outcome, hides_item
 from trioetcd.tools.keys.writer import Report
 from trioetcd.util.terminal import escape_line
 
@@ -44,7 +44,7 @@ async def export_keys(
                 # As a permanent key, it would hold its lock, or announce a service that is gone, forever.
                 report.note(Outcome.LOCK if is_lock(*line) else Outcome.DOUBTFUL, [line])
                 continue
-            if has_ended and TIMER in pair.key:  # as a permanent key, it would hide its delayed item forever
+            if has_ended and hides_item(line):  # as a permanent key, it would do so forever
                 report.note(Outcome.ENDED, [line])
                 continue
             if has_ended:

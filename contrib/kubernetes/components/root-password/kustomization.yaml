@@ -1,5 +1,5 @@
-# A new cluster requires a login from its first request. Root's password is the key `password` of the Secret
-# trioetcd-root. This never changes an existing cluster: there, use `members.sh ctl` to add root and enable authentication.
+# A new or restored cluster requires a login from its first request. Root's password is the key `password` of the Secret
+# trioetcd-root. This never changes a running cluster: there, use `members.sh ctl` to add root and enable authentication.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 configMapGenerator:
