@@ -37,8 +37,8 @@ from trioetcd.storage.mvcc.records import encode_record
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, record_key
 from trioetcd.storage.schema import LEASE_PREFIX, id_key
 
-HEAP_VALUE_BYTES = 600_000
-"""Large, but below glibc's mmap threshold under a small limit, also in base64. Such buffers leave holes in the heap."""
+_BURSTS = ((64, 1_000_000), (64, 900_000), (64, 600_000), (160, 400_000), (1000, 100_000))
+"""Tasks and value sizes. The values just below the allocator's mmap threshold leave the most holes in the heap."""
 _NEARLY_FULL_KEYS = 680_000
 _REFUSALS = ("too many requests", "too little free memory", "database space exceeded", "larger than max", "too many op")
 
@@ -125,14 +125,14 @@ def _wait_for_no_alarm(members: list[Server]) -> None:
 def _burst(members: list[Server]) -> None:
     value = Random(0).randbytes(1_000_000)
     for where, targets in (("the leader", [wait_leader(members)]), ("all members", members)):
-        for tasks, size in ((64, len(value)), (64, HEAP_VALUE_BYTES), (1000, 100_000)):
+        for tasks, size in _BURSTS:
             outcomes = over_grpc(
                 targets, tasks, range(3 * tasks), lambda client, n, size=size: client.put(f"{n % 64}", value[:size])
             )
             report(f"{tasks} concurrent puts of {size:,} bytes to {where} over gRPC: {dict(outcomes)}", members)
             assert outcomes["served"]
             _wait_for_no_alarm(members)
-        for size in (HEAP_VALUE_BYTES, len(value)):
+        for size in (600_000, len(value)):
             bodies = [{"key": "YQ==", "value": encoded(value[:size])}] * 192
             with ThreadPoolExecutor(64) as pool:
                 outcomes = Counter(pool.map(outcome_of, targets * 192, ["/v3/kv/put"] * 192, bodies))

@@ -17,7 +17,7 @@ from h2.settings import SettingCodes
 from tests.frontend.grpc.rig import framed
 from tests.harness.calls import call, wait_leader
 from tests.harness.servers import Server, http_connection
-from tests.memory.buffers import HEAP_VALUE_BYTES, outcome_of, over_grpc, refusal
+from tests.memory.buffers import outcome_of, over_grpc, refusal
 from tests.memory.filling import SECONDS_MAX, encoded, fill_to, puts, report, under, write
 from trioetcd.api import messages as m
 
@@ -138,7 +138,7 @@ def _small_bursts(members: list[Server]) -> None:
     value = Random(0).randbytes(1_000_000)
     for percent, shapes in (
         (45, [(150, 100_000)]),
-        (60, [(5, 1_000_000), (8, HEAP_VALUE_BYTES), (50, 100_000), (500, 10_000), (5000, 1000)]),
+        (60, [(5, 1_000_000), (50, 100_000), (500, 10_000), (5000, 1000)]),
     ):
         fill_to(members, percent)
         leader = wait_leader(members)
@@ -158,7 +158,6 @@ CLIENTS: dict[str, Callable[[list[Server]], None]] = {
     "lists": partial(_lists, value_bytes=1000, percent=78),
     "lists-of-small-values": partial(_lists, value_bytes=100, percent=78),
     "lists-of-large-values": partial(_lists, value_bytes=990_000, percent=78),
-    "lists-of-heap-values": partial(_lists, value_bytes=HEAP_VALUE_BYTES, percent=78),
     "lists-when-empty": partial(_lists, value_bytes=10_000, percent=0),
     "refused-reads": _refused_reads,
     "dense-requests": _dense_requests,

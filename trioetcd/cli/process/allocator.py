@@ -19,7 +19,7 @@ from trioetcd.util.gc_tuning import FreeLists
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8  # <malloc.h>
 _SETTINGS: Final = {_TRIM_THRESHOLD: 32 << 20, _MMAP_THRESHOLD: 16 << 20, _ARENA_MAX: 1}
-_FRUGAL_SETTINGS: Final = {_TRIM_THRESHOLD: 8 << 20, _MMAP_THRESHOLD: 900 << 10}
+_FRUGAL_SETTINGS: Final = {_TRIM_THRESHOLD: 128 << 10, _MMAP_THRESHOLD: 128 << 10}
 _VARIABLES: Final = ("MALLOC_TRIM_THRESHOLD_", "MALLOC_MMAP_THRESHOLD_", "MALLOC_ARENA_MAX")
 
 RELEASE_INTERVAL_SECONDS: Final = 10.0
@@ -35,10 +35,10 @@ def tune_allocator(environment: Mapping[str, str]) -> None:
 
 
 def stop_keeping_buffers(environment: Mapping[str, str]) -> None:
-    """Return the largest buffers to the kernel when they are freed, which a small memory limit needs.
+    """Return each large buffer to the kernel when it is freed, which a small memory limit needs.
 
-    In the heap, a burst of writes of 1 MB leaves up to 30 MiB of holes, and that is enough to kill a full member.
-    Smaller buffers stay in the heap, because mapping each of them costs updates and lists up to a fifth more CPU time.
+    In the heap, a burst of large writes leaves up to 30 MiB of holes, and that is enough to kill a full member.
+    A higher threshold saves CPU time, but at 400 or 900 KiB, the `burst` of `tests.memory` can kill a member.
     """
     _apply(_FRUGAL_SETTINGS, environment)
 
