@@ -1,8 +1,10 @@
 """The duration of whole commands, compared with etcdctl and etcdutl: a `get`, a long list, and restores.
 
 All clients call the same etcd member without TLS, and must print the same output. All stores are old ones.
+A restore lasts until the restored member has answered a read, because that is what an operator waits for.
 """
 
+import base64
 import math
 import os
 import resource
@@ -17,10 +19,11 @@ from random import Random
 from typing import Any
 
 from bench.clusters import configure
-from bench.measure import BenchError
+from bench.measure import BenchError, cpu_seconds
 from bench.options import Options
 from bench.tables import Figures, Samples, comparisons
 from tests.harness import old_store
+from tests.harness.calls import call
 from tests.harness.programs import program
 from tests.harness.servers import REPOSITORY, Server, running
 
@@ -30,6 +33,7 @@ GETS = {"get": ("/k/00000000",), "get-prefix": ("/k/", "--prefix")}
 RESTORES = {"restore-small": (200_000, 100), "restore-large": (50_000, 4096)}
 """The number of keys, and the size of their values."""
 _GETS_PER_TURN = 3
+_FIRST_KEY = base64.b64encode(b"/k/00000000").decode()
 
 
 def measure(options: Options) -> dict[str, Any]:
@@ -82,15 +86,21 @@ def _get(words: Sequence[str], expected: bytes, server: Server) -> Figures:
 
 def _restore(snapshot: Path, server: Server) -> Figures:
     figures, _ = _run(old_store.restore_command(snapshot, server))
+    began = time.monotonic()
+    with running(server):
+        if not call(server, "/v3/kv/range", {"key": _FIRST_KEY}).get("kvs"):
+            raise BenchError(f"{server.kind} does not serve the restored keys")
+        figures["ms"] += (time.monotonic() - began) * 1e3
+        figures["cpu_ms"] += cpu_seconds(server.pid) * 1e3
     shutil.rmtree(server.data_dir)
     return figures
 
 
 def _run(command: Sequence[str]) -> tuple[Figures, bytes]:
     environment = os.environ | {"PYTHONDONTWRITEBYTECODE": "", "PYTHONUNBUFFERED": ""}
-    began, cpu_seconds = time.monotonic(), _cpu_seconds_of_children()
+    began, cpu_before = time.monotonic(), _cpu_seconds_of_children()
     done = subprocess.run(command, cwd=REPOSITORY, env=environment, capture_output=True, check=False)
-    figures = {"ms": (time.monotonic() - began) * 1e3, "cpu_ms": (_cpu_seconds_of_children() - cpu_seconds) * 1e3}
+    figures = {"ms": (time.monotonic() - began) * 1e3, "cpu_ms": (_cpu_seconds_of_children() - cpu_before) * 1e3}
     if done.returncode:
         raise BenchError(f"`{' '.join(command)}` failed:\n{done.stderr.decode(errors='replace')[-2000:]}")
     return figures, done.stdout
