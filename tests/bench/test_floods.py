@@ -57,8 +57,8 @@ def excesses(waits):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
-@pytest.mark.slow(unless={"name": "sorts", "protocol": "grpc"})
 @pytest.mark.long(when=lambda protocol, connections: protocol == "json" or connections == 1)
 @pytest.mark.parametrize(("name", "protocol", "connections"), CELLS)
 def test_a_light_client_waits_for_a_bounded_amount_of_work(tmp_path, name, protocol, connections):

@@ -35,6 +35,7 @@ def advice(flavor, item):
     return re.escape(f"write `{'async ' * is_async(flavor)}with {item}:`")
 
 
+@pytest.mark.slow
 def test_every_block_is_listed():
     assert {item.partition("(")[0] for item in BLOCKS} == {
         f"{owner.lower()}.{name}"

@@ -57,8 +57,7 @@ async def memory_of_watchers(count: int, protocol: str, *, is_proxied: bool, is_
         return grown
 
 
-@pytest.mark.slow(quick_cases=1)
-@pytest.mark.slow(unless={"is_proxied": False, "is_replay": False})
+@pytest.mark.slow
 @pytest.mark.long(when=lambda is_replay: is_replay)
 @pytest.mark.parametrize(
     ("protocol", "is_proxied", "is_replay"),

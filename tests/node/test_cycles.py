@@ -100,7 +100,7 @@ async def attempt(call, client):
         await call(client)
 
 
-@pytest.mark.slow(unless={"route": "grpc", "ending": "anonymous"})
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ["grpc", "json", "proxy"])
 @pytest.mark.parametrize("ending", ENDINGS)
 async def test_calls_and_streams_leave_no_cycles(autojump_clock, route, ending):

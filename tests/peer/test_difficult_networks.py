@@ -27,6 +27,7 @@ async def test_the_dial_timeout_grows_with_the_election_timeout(
             assert await cluster.wait_leader(timeout_seconds=120) in cluster.members
 
 
+@pytest.mark.slow
 async def test_the_read_timeout_grows_with_the_election_timeout(autojump_clock) -> None:
     capture = LogCapture()
     log = structlog.wrap_logger(None, processors=[capture])

@@ -135,7 +135,7 @@ async def test_a_copy_of_a_running_member_stops(autojump_clock, logs, is_origina
         await write(original)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_a_second_process_with_the_flags_of_a_member_stops_before_the_first_election(
     autojump_clock, tmp_path, is_restored

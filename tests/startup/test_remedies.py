@@ -224,7 +224,7 @@ async def test_waiting_for_a_running_restore(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["restore both from the same backup", "give it its own directory"])
 async def test_returning_to_files_that_belong_together(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:

@@ -28,6 +28,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Directory:
     return write_directory(tmp_path_factory.mktemp("written"))
 
 
+@pytest.mark.slow
 def test_a_member_serves_all_data_from_an_intact_data_dir(directory: Directory, tmp_path: Path) -> None:
     assert fault_of(directory, None, tmp_path / "copy") is None
 

@@ -68,6 +68,7 @@ def test_a_holder_is_found_even_if_it_replaces_another():
         assert etcd.run(measure) >= 3600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_factory", [False, True])
 def test_the_error_of_a_plain_task_is_found(has_factory):
     async def crash():

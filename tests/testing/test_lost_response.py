@@ -27,7 +27,7 @@ WRITES = {
 }
 
 
-@pytest.mark.slow(unless={"seed": 0})
+@pytest.mark.slow
 @pytest.mark.long(when=lambda seed: seed > 3)
 @pytest.mark.parametrize("seed", [*range(4), *drawn_seeds()])
 def test_a_write_is_applied_once_while_leases_expire(seed):

@@ -107,6 +107,7 @@ async def test_the_lines_after_a_password_have_its_encoding(autojump_clock, enco
         assert await world.root.get_value("上") == await world.root.get_value("k") == "ü".encode()
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("encoding", SAVED)
 async def test_commands_on_standard_input_may_be_saved_like_a_file(autojump_clock, encoding):
     async with open_world() as world, trio.open_nursery() as nursery:
@@ -116,6 +117,7 @@ async def test_commands_on_standard_input_may_be_saved_like_a_file(autojump_cloc
         assert (await job.interrupt()).stdout == "PUT\nü\nv\n"
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("content", [b"Z\xfcrich\n", b"pass\0word\n", "secret".encode("utf-16")[:-1]])
 async def test_a_password_that_is_not_text_changes_nothing(autojump_clock, content):
     async with open_world() as world:

@@ -113,6 +113,7 @@ def test_snapshot_save_writes_a_valid_file_with_owner_only_permissions(server: S
     assert json.loads(run(server, "utl", "snapshot", "status", str(file), "-w", "json"))["totalKey"] >= 1
 
 
+@pytest.mark.slow
 def test_an_unreachable_endpoint_is_reported_in_the_connection_error(server: Server) -> None:
     process = start(server, "--endpoints=127.0.0.1:1", "--command-timeout=300ms", "get", "a")
     _, errors = process.communicate(timeout=60)

@@ -45,6 +45,7 @@ def succeeds(line: str, typed: str | bytes | None = None) -> str:
     return result.stdout
 
 
+@pytest.mark.slow(quick_cases=9)
 @pytest.mark.parametrize(
     ("wrong", "advice", "corrections"),
     [

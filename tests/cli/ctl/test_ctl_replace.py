@@ -181,6 +181,7 @@ async def test_a_grpc_proxy_is_refused_as_the_endpoint(autojump_clock):
             await join(cluster, member, proxy, is_wiped=False)
 
 
+@pytest.mark.slow
 async def test_a_run_ends_when_the_learner_that_it_waits_for_is_removed(autojump_clock):
     async def remove_learner():
         (learner,) = await cluster.wait_for(lambda: leader.parts.machine.applied.conf_state.learners, "the learner")

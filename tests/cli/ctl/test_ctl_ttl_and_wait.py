@@ -97,7 +97,7 @@ async def test_a_put_that_exceeds_the_quota_keeps_its_key(autojump_clock, monkey
         assert await world.root.get_value("k") == b"v"
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("wait", "seconds"), [("0", 0), ("1m", 60), ("30", 30)])
 async def test_lock_gives_up_without_a_trace(autojump_clock, wait, seconds):
     async with open_world() as world, world.root.lock("l") as held:

@@ -107,6 +107,7 @@ def test_top_shows_the_fuller_of_the_two_quotas(monkeypatch: pytest.MonkeyPatch)
     assert (head.split()[-2], row.split()[-2]) == ("FULL", "99%")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "shown"), [(7.9, "7 s"), (119, "119 s"), (7199, "119 min"), (86_400, "24 h")])
 def test_top_shows_how_far_back_the_history_reaches(monkeypatch: pytest.MonkeyPatch, seconds, shown) -> None:
     monkeypatch.setattr(HistoryReach, "seconds", lambda _: seconds)

@@ -102,6 +102,7 @@ def test_the_remedy_names_a_wal_directory_inside_the_data_directory(lagging, lin
     assert restored_keys(tmp_path / remedy[-1]) > KEYS // 2
 
 
+@pytest.mark.slow
 def test_salvage_points_out_a_missing_wal_dir_flag(lagging, tmp_path):
     (lagging / "member/wal").rename(tmp_path / "wal")
     assert "--wal-dir" in run("utl", "export", "--salvage", lagging, tmp_path / "rescued.snap").stderr

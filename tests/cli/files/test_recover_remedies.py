@@ -198,6 +198,7 @@ async def test_repeating_a_restore_that_lacked_the_wal_directory(autojump_clock,
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.slow
 def test_checking_again_with_the_wal_directory(file, tmp_path):
     data, flag = tmp_path / "data", f"--wal-dir={tmp_path / 'wal'}"
     run("utl", "snapshot", "restore", file, "--data-dir", data, flag)

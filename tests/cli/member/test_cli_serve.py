@@ -265,6 +265,7 @@ def test_unknown_flags_and_invalid_flag_values_are_reported_together(invoke: Any
     ]
 
 
+@pytest.mark.slow
 def test_help_lists_supported_flags_and_hides_unsupported_flags(invoke: Any) -> None:
     result = invoke("--help")
     assert result.exit_code == 0

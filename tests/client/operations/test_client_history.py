@@ -172,6 +172,7 @@ async def test_a_lost_cluster_does_not_look_like_the_end(autojump_clock, replay_
                 _ = [event async for event in history]
 
 
+@pytest.mark.slow
 async def test_a_member_that_is_still_building_a_replay_keeps_its_stream(autojump_clock, replay_limit, monkeypatch):
     async def release():
         await trio.sleep(60)
@@ -191,6 +192,7 @@ async def test_a_member_that_is_still_building_a_replay_keeps_its_stream(autojum
     assert len(hubs) == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("max_txn_ops", [1, 128])
 async def test_deleted_values_are_read_until_a_compaction_overtakes_them(autojump_clock, max_txn_ops):
     async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:

@@ -24,6 +24,7 @@ def etcd():
         yield server
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @for_each_client
 async def test_a_response_is_true_only_if_something_succeeded_or_was_found(flavor, etcd, transport: str) -> None:

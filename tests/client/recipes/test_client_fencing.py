@@ -15,7 +15,7 @@ def etcd():
         yield server
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @for_each_client
 async def test_a_guard_holds_in_every_namespace_until_its_block_exits(flavor, etcd, transport):

@@ -123,7 +123,7 @@ async def test_deleting_the_key_of_a_lock_waiter_raises_a_lease_lost_error_in_th
         await refused.wait()
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 async def test_client_side_locks_and_the_lock_rpc_exclude_each_other(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         answers: list[m.LockResponse] = []

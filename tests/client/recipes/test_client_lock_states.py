@@ -154,8 +154,7 @@ async def outcome(call):
         return type(error)
 
 
-@pytest.mark.slow(quick_cases=1)
-@pytest.mark.slow(unless={"member": "healthy"})
+@pytest.mark.slow
 @pytest.mark.long(when=lambda member: member == "restarted")
 @pytest.mark.parametrize("member", ["healthy", "frozen", "restarted"])
 @for_each_client

@@ -55,6 +55,7 @@ async def test_a_retried_item_waits_and_keeps_its_count(flavor):
             assert await client.queue("n/failed").qsize() == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("delay", [0.1, 9, 20.5])
 async def test_a_waiting_consumer_gets_the_item_soon_after_its_delay(autojump_clock, delay):
     async with queues() as (_, client, _):
@@ -66,6 +67,7 @@ async def test_a_waiting_consumer_gets_the_item_soon_after_its_delay(autojump_cl
             assert seconds <= trio.current_time() - started_at <= max(seconds, TTL_MIN) + 3
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("is_applied", "outage"), [(False, 0), (True, 0), (False, 9), (True, 9)])
 async def test_a_lost_request_or_response_neither_shortens_a_retry_nor_repeats_its_item(
     autojump_clock, is_applied, outage

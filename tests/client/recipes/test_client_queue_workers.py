@@ -87,6 +87,7 @@ async def test_the_writes_happen_once_if_the_request_or_its_response_is_lost(aut
         ]
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("ending", ["error", "retry", "set aside", "loss", "refusal"])
 async def test_the_writes_are_dropped_unless_the_item_is_deleted(autojump_clock, ending):
     async with queues("job") as (_, client, _):

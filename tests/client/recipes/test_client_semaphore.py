@@ -29,7 +29,7 @@ def etcd(server):
         assert not client.get("", prefix=True)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("limits", "is_shared"), [([3], False), ([3], True), ([1, 2, 4], False)])
 async def test_the_holders_reach_the_largest_limit_and_never_exceed_it(autojump_clock, limits, is_shared):
     random, inside, counts = Random(0), [], []

@@ -526,7 +526,7 @@ async def test_defragmentation_waits_only_briefly_for_a_probe(autojump_clock, tr
                 await client.call(m.DefragmentRequest())
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 @pytest.mark.parametrize("has_quorum", [False, True])

@@ -64,6 +64,7 @@ def test_requests_are_parsed_identically_however_input_is_split(
     assert whole == [(target, body if isinstance(body, bytes) else b"".join(body)) for target, body in sent]
 
 
+@pytest.mark.slow
 @given(pieces=fragments)
 def test_random_input_raises_no_exception_other_than_http_error(pieces: list[bytes]) -> None:
     reader = make_reader()

@@ -183,6 +183,7 @@ def test_the_reserved_bit_of_a_frame_is_ignored() -> None:
     assert [event.id for event in events if isinstance(event, Stream)] == [1]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("ended_by", ["client", "server"])
 def test_a_few_control_frames_per_request_do_not_trigger_the_rate_limit(ended_by: str) -> None:
     server, _ = opened(headers(1))

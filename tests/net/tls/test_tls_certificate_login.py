@@ -41,6 +41,7 @@ def url(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Itera
         yield secure
 
 
+@pytest.mark.slow
 def test_a_context_logs_in_once_it_offers_http2(url: str, authority: Authority, root: KeyPair) -> None:
     context = ssl.create_default_context(cafile=authority.file.path)
     context.load_cert_chain(root.certificate.path, root.key.path)

@@ -119,6 +119,7 @@ async def test_a_certificate_is_rejected_with_its_name_the_reason_and_the_fix(
     assert all(part in reason for part in parts), reason
 
 
+@pytest.mark.slow
 async def test_a_client_certificate_from_a_ca_impersonating_a_trusted_ca_gets_a_tls_alert(
     authority: Authority, tmp_path: Path
 ) -> None:
@@ -136,7 +137,7 @@ async def test_a_client_certificate_from_a_ca_impersonating_a_trusted_ca_gets_a_
         client.decrypt(server.take_output())
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("index", range(3))
 def test_a_byte_by_byte_tls_handshake_succeeds_when_several_trusted_cas_share_a_subject(
     tmp_path: Path, index: int

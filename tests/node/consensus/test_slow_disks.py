@@ -27,10 +27,9 @@ async def grant(member, ttl):
     return await member.services.lease.lease_grant(m.LeaseGrantRequest(TTL=ttl), ANYONE)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("slow", ["all", "leader", "follower"])
 @pytest.mark.parametrize("fsync_seconds", [0.001, 0.003, 0.01, 0.1])
-@pytest.mark.slow(unless={"fsync_seconds": 0.1})
 @pytest.mark.long(when=lambda fsync_seconds: fsync_seconds < 0.01)
 async def test_steady_writes_do_not_starve_other_requests(autojump_clock, fsync_seconds, slow):
     latency_max = 8 * fsync_seconds + 0.02

@@ -151,7 +151,7 @@ def run_case(case, release=None, *, is_mixed=False):
         return simulate(lambda: _run(case, Path(scratch)), seed=0)
 
 
-@pytest.mark.slow(unless={"case": STAGING})
+@pytest.mark.slow
 @pytest.mark.long(when=lambda case: case.kind not in {"twin", "twin of one"} or case.moment == "boot")
 @pytest.mark.parametrize(
     "case", dict.fromkeys([STAGING, IDLE_PRODUCTION, OWN_NAME, UNAPPLIED_ORIGIN, *CASES[::11]]), ids=str

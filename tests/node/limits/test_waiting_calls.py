@@ -96,6 +96,7 @@ async def test_a_connections_writes_start_in_order(autojump_clock, tmp_path, pro
         assert await keys(world) == [*expected, b"last"]
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_the_wait_is_not_counted_as_the_members_latency(autojump_clock, tmp_path, protocol):
     async with exhausted(tmp_path, protocol, 1) as (world, caller):
@@ -273,6 +274,7 @@ async def test_a_stream_that_waits_keeps_its_deadline(autojump_clock, tmp_path, 
         assert (round(trio.current_time() - began_at), world.client("10.0.0.1").waiting) == (7, 0)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 async def test_watchers_are_created_in_order_and_a_cancel_stays_behind(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {calls-per-second: 0.1}") as world:

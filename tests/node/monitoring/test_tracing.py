@@ -109,6 +109,7 @@ async def test_a_healthy_collector_receives_every_span_in_batches(
     assert log.path.read_text() == ""
 
 
+@pytest.mark.slow
 async def test_dropped_spans_are_logged(autojump_clock: MockClock, batches: list[list[Span]], tmp_path: Path) -> None:
     log = Log(tmp_path / "log")
     await record([SPANS_MAX + 3], log)

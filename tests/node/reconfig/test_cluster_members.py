@@ -280,6 +280,7 @@ async def test_a_removed_member_can_be_replaced(autojump_clock: MockClock) -> No
         assert len(await listed(new)) == 3
 
 
+@pytest.mark.slow
 async def test_a_member_keeps_working_after_its_peer_url_changes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -362,6 +363,7 @@ async def test_a_membership_change_waits_for_a_quorum_and_is_applied_once(autoju
         assert len((await leader.client.call(m.MemberListRequest())).members) == 4
 
 
+@pytest.mark.slow
 async def test_a_membership_change_survives_the_loss_of_the_leader(autojump_clock: MockClock) -> None:
     """A forwarded change is lost with the leader, so the follower forwards it to the next leader."""
     async with MemoryCluster(3) as cluster:

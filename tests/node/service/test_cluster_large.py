@@ -47,7 +47,7 @@ async def test_large_ranges_are_served(autojump_clock: MockClock, client: Client
         await client.get("k", prefix=True, revision=999)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 async def test_large_read_only_transactions_are_served(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     for compare, succeeded in (([], True), ([mod_revision_of("k", prefix=True) > 1], True)):
@@ -87,7 +87,7 @@ async def test_a_write_transaction_that_reads_too_many_keys_is_rejected(
         assert (await client.txn(compare=compare, success=ops)).succeeded
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 async def test_a_write_transaction_that_returns_too_many_keys_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

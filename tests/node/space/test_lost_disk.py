@@ -167,6 +167,7 @@ async def test_damage_that_is_found_while_opening_a_snapshot_stops_the_leader(tm
         await cluster.wait_converged()
 
 
+@pytest.mark.slow
 async def test_a_failed_leader_serves_neither_clients_nor_snapshots_while_it_hands_over(tmp_path, autojump_clock):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
         leader = await cluster.wait_leader()

@@ -195,6 +195,7 @@ async def test_a_nospace_alarm_for_another_member_blocks_puts_in_nested_transact
             await cluster.client.call(in_transactions(small, 2))
 
 
+@pytest.mark.slow
 async def test_overwriting_keys_and_compacting_never_raises_the_alarm_even_across_restarts(
     autojump_clock: object,
 ) -> None:

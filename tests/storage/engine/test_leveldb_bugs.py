@@ -90,7 +90,7 @@ def test_deleted_keys_do_not_reappear_in_a_database_from_an_earlier_release(
         assert len(list(engine.range(b"", None))) == 0
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["log", "table"])
 def test_the_repair_for_reappearing_deleted_keys_keeps_a_value_written_after_the_deletion(
     tmp_path: Path, place: str

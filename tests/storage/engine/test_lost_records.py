@@ -192,7 +192,7 @@ def sectors_of(store: Store) -> Iterator[range]:
     return (range(0, table.stat().st_size, SECTOR_BYTES) for table in tables_of(store.path / "member/db"))
 
 
-@pytest.mark.slow(unless={"one": merge})
+@pytest.mark.slow
 @pytest.mark.parametrize("one", PASSES)
 def test_a_table_with_a_zeroed_end_is_never_skipped(one: Pass, store: Store, tmp_path: Path) -> None:
     ends = [(table, offsets.stop - SECTOR_BYTES) for table, offsets in enumerate(sectors_of(store))]

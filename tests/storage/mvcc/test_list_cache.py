@@ -54,6 +54,7 @@ class CountingCache(RecordCache):
         return self.reads - before
 
 
+@pytest.mark.slow
 def test_a_repeated_list_reads_only_its_new_revisions() -> None:
     cache, revs = CountingCache(), [*range(2_000)]
     assert [cache.misses_of_list(revs), cache.misses_of_list(revs)] == [2_000, 0]

@@ -283,6 +283,7 @@ async def a_socket_that_is_connected_and_then_closed():
         return await ended(theirs)
 
 
+@pytest.mark.slow(quick_cases=7)
 @pytest.mark.parametrize(("main", "expected"), SCENARIOS)
 def test_a_scenario_ends_as_on_a_real_loop(main, expected):
     assert asyncio.run(main()) == expected

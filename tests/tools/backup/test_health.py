@@ -44,8 +44,7 @@ async def assert_repaired(archive: Backups, seconds_max: float = 120) -> None:
     assert (archive.status().gaps, archive.status().problem) == (1, "")
 
 
-@pytest.mark.slow(quick_cases=1)
-@pytest.mark.slow(unless={"name": ""})
+@pytest.mark.slow
 @pytest.mark.long(when=lambda fault: fault != "missing")
 @pytest.mark.parametrize(
     ("name", "fault"),
@@ -70,8 +69,7 @@ async def test_a_backup_that_loses_an_object_takes_a_new_snapshot_within_two_min
         await assert_repaired(archive)
 
 
-@pytest.mark.slow(quick_cases=1)
-@pytest.mark.slow(unless={"name": ""})
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "fault"),
     [("", "deleted"), (FIRST, "deleted"), (f"{FIRST}/000001.changes", "deleted"), (f"{FIRST}/000001.changes", "cut")],

@@ -110,7 +110,7 @@ async def test_a_key_that_is_written_after_the_plan_is_skipped(autojump_clock: M
     assert [one.value for one in (await client.get("p/", prefix=True)).kvs] == [b"newest", b"newest", b"old"]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", [b"", b"\xff"])
 async def test_many_and_large_keys_fit_into_the_limits_of_a_transaction(
     autojump_clock: MockClock, pair: Pair, prefix: bytes

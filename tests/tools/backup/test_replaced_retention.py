@@ -195,8 +195,7 @@ def check_kept(archive, number, restored_hash):
     archive.verify(0, "--restore")
 
 
-@pytest.mark.slow(quick_cases=1)
-@pytest.mark.slow(unless={"name": "/snapshot.db"})
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["/snapshot.db", "/manifest.json", ""])
 async def test_a_refused_read_postpones_the_choice_of_the_kept_generation(autojump_clock, archive, pair, name):
     last, before = await record_a_replacement(archive, pair)

@@ -34,7 +34,7 @@ def export_of(count):
     return "".join(f'{{"key": "k/{number}", "value": "v"}}\n' for number in range(count))
 
 
-@pytest.mark.slow(unless={"ending": "interrupt"})
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["interrupt", "timeout", "outage"])
 @pytest.mark.parametrize("is_named", [False, True])
 async def test_a_repeated_undo_continues_from_its_file(autojump_clock, monkeypatch, ending, is_named):
@@ -100,6 +100,7 @@ async def test_the_file_of_a_former_cluster_with_the_same_id_is_not_used(autojum
         assert (await contents(world.root), files_of(world)) == ({b"k": b"v"}, [])
 
 
+@pytest.mark.slow
 async def test_a_key_that_is_deleted_again_while_undo_waits_stays_deleted(autojump_clock, monkeypatch):
     async def delete_again():
         await world.root.put("k/249", "later")

@@ -108,6 +108,7 @@ def wait_for_notice() -> None:
     until(lambda: "keeping the lock until" in Path("errors").read_text(), "the notice")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "setup", "number"),
     [

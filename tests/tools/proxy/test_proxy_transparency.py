@@ -36,6 +36,7 @@ async def http(cluster: MemoryCluster, *request: object) -> Response:
         await connection.aclose()
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     "change",
     [None, m.AuthUserDeleteRequest(name="alice"), m.AuthUserRevokeRoleRequest(name="alice", role="r")],

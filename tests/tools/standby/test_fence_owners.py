@@ -44,6 +44,7 @@ async def test_the_replicator_of_a_twin_leaves_the_fence_in_place(autojump_clock
         assert "fenced for another standby" in (await read_status(twin.standby_client)).error
 
 
+@pytest.mark.slow
 async def test_no_command_of_a_twin_takes_the_fence_for_its_own(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as twin:
         await pair.promote()
