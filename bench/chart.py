@@ -54,7 +54,7 @@ def draw(results: str) -> str:
         (
             "Slowest request during an overload",
             "Seconds, for an ordinary client. Shorter is better.",
-            _seconds(overloads, OVERLOADS, _WORST),
+            _seconds(overloads, OVERLOADS, "worst latency, s"),
         ),
         (
             "Speed as a multiple of etcd's",
@@ -85,7 +85,7 @@ def _seconds(rows: list[Row], labels: dict[str, str], column: str) -> Iterator[s
             row = drawn[scenario, server]
             seconds = _median(row[column])
             width = seconds / longest * longest_bar
-            outcome = ", some fail" if column == _WORST and row["errors"] != "0" else ""
+            outcome = ", some fail" if column != _FIRST_WRITE and row["errors"] != "0" else ""
             yield _bar(left, y + offset, width, server)
             yield _text(left + width + 6, y + offset, f"{seconds:.2f} {server}{outcome}", "value")
 
@@ -109,9 +109,9 @@ def _speeds(ratios_by_disk: dict[str, dict[str, float]]) -> Iterator[str]:
 
 
 def _rows(results: str, heading: str) -> list[Row]:
-    """Return the rows of the first table under a heading."""
+    """Return the rows of the last table under a heading."""
     (section,) = re.findall(rf"^### {heading}\n(.*?)^#", results, re.MULTILINE | re.DOTALL)
-    table, *_ = re.findall(r"(?:^\|.*\n)+", section, re.MULTILINE)
+    *_, table = re.findall(r"(?:^\|.*\n)+", section, re.MULTILINE)
     header, _rule, *rows = ([cell.strip() for cell in line[1:-1].split("|")] for line in table.splitlines())
     return [dict(zip(header, row, strict=True)) for row in rows]
 

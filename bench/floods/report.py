@@ -1,6 +1,11 @@
 """Measures how long a light client waits during each flood, and how fast the flood is when it is alone.
 
+One member has authentication on. One user floods it over plaintext gRPC, from 10 connections, from 100, and from one
+with as many calls as those 100. The light client has another user and address, and makes one call at a time.
+
 The wait is the CPU time that the server uses during the call, which depends less on the machine's load than latency.
+etcd can use several cores, so its client may have waited less. Linux updates this time once per scheduler tick,
+typically 4 ms, so a shorter wait can be reported as zero.
 """
 
 import statistics

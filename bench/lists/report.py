@@ -1,6 +1,8 @@
 """Reading a prefix with etcd's Go client, from one member with mutual TLS.
 
 Each store gets a fresh member of every server, and these alternate in turns as in `bench/workloads.py`.
+A turn repeats its list, except for `small-churn` and `small-cold`, and verifies the last one after the clock has
+stopped. A list in pages writes another key after its first page, so that its revision is no longer the newest.
 """
 
 import itertools

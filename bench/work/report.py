@@ -2,6 +2,9 @@
 
 Timing noise hides a gain of a few percent, but these counts repeat within 1%, even under load. They leave out
 the time spent in C code, such as TLS and LevelDB, so confirm a series of gains with `workloads`.
+
+Three production members run in one process, in lockstep on virtual time, with real sockets, TLS, LevelDB and threads.
+`tests/bench/recorded_work.json` has the counts, which depend on the versions of Python and the libraries.
 """
 
 import json
