@@ -44,7 +44,8 @@ async def export_keys(
                 # As a permanent key, it would hold its lock, or announce a service that is gone, forever.
                 report.note(Outcome.LOCK if is_lock(*line) else Outcome.DOUBTFUL, [line])
                 continue
-            if has_ended and hides_item(line):  # as a permanent key, it would do so forever
+            if has_ended and hides_item(line):
+                # As a permanent key, a claim or a timer would hide its item from every worker forever.
                 report.note(Outcome.ENDED, [line])
                 continue
             if has_ended:
