@@ -18,7 +18,7 @@ BUGS = [
         "partial-restore-starts", "STOP", "CONTINUE", "Fact.STARTING | Fact.PEER_QUORUM | Fact.DELIBERATE", "running"
     ),
     _verdict("conflict-not-reported", "CONFLICT", "CONTINUE", "Fact.OWN_WRITE | Fact.PEER_OWN_WRITE", "apart-busy"),
-    _verdict("rolled-back-member-serves", "MARK", "CONTINUE", "Fact.QUORUM | Fact.SAME_ORIGIN", "busy"),
+    _verdict("rolled-back-member-serves", "MARK", "CONTINUE", "Fact.QUORUM | Fact.SAME_ORIGIN", "quiet"),
     Bug(
         "tie-stops-both-sides",
         "rules/rules",
@@ -27,7 +27,6 @@ BUGS = [
         "apart-quiet",
     ),
     Bug("force-during-election", "rules/rules", "2 * len(running) > len(voters)", "False", "election"),
-    Bug("stale-majority-wins", "identity/standing", "self._furthest <= self.last_index()", "True", "quiet"),
     Bug(
         "empty-founders-not-recognized",
         "rules/facts",

@@ -8,11 +8,13 @@ import trio
 from tests.harness.mistakes import (
     at_address,
     clone,
+    configure,
     copy_disk,
     failure_of,
     restore_member,
     save_snapshot,
     set_disk,
+    start_together,
     try_start,
 )
 from tests.node.remedies import error_of
@@ -265,3 +267,19 @@ async def test_a_majority_that_lost_data_does_not_overwrite_the_last_copy(autoju
             assert not await is_serving(intact)
         else:  # a wiped member may be refused instead
             assert all([(await one.client.get("", prefix=True)).count == 5 for one in others if one.is_running])
+
+
+@pytest.mark.slow
+async def test_a_rolled_back_majority_elects_no_leader_although_it_campaigns_first(autojump_clock):
+    async with MemoryCluster(3) as cluster:
+        intact, *others = cluster.members
+        disks = [copy_disk(one) for one in others]
+        await write(intact)
+        for member in cluster.members:
+            await member.stop()
+        for member, disk in zip(others, disks, strict=True):
+            set_disk(member, disk)
+        configure(intact, election_timeout_ms=20_000)
+        await start_together(*cluster.members, settle_seconds=60)
+        assert await cluster.wait_leader() is intact
+        assert [(await one.client.get("", prefix=True)).count for one in cluster.members] == [5, 5, 5]
