@@ -138,6 +138,10 @@ class _Scenario:
                 assert lease_id not in found, f"lease {lease_id} is overdue by {now - bounds.latest:.1f} s"
                 self.reached["lease that expired between runs"] += is_first_read and bounds.earliest > -inf
                 bounds.earliest = -inf
+        for lease_id in sorted(found):  # few checks fall between a wrong deadline and the right one
+            ttl = (await self._member.client.call(m.LeaseTimeToLiveRequest(ID=lease_id))).TTL
+            missing = self._leases[lease_id].earliest - (trio.current_time() + ttl + 1)  # a TTL is rounded down
+            assert missing <= 0, f"lease {lease_id} will expire {missing:.1f} s early"
 
 
 async def _run(seed):
