@@ -291,6 +291,9 @@ class _Simulation:
             await self._check_timely_expiry()
         await self._check_auto_compaction()
         if self._world.focus == "locks" or self._random.random() < 0.25:
+            # A waiter whose watch lags must wait for a large deletion, which has a deadline of its own.
+            while any(member.parts.machine.is_behind for member in cluster.members):  # noqa: ASYNC110
+                await trio.sleep(0.1)
             await self._workload.locks.check_handover(cluster, self._health.bound_seconds)
         await cluster.wait_for(
             lambda: all(map(Watcher.is_caught_up, watchers)), "every watcher to catch up", timeout_seconds=15
