@@ -107,6 +107,20 @@ async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(aut
 
 
 @pytest.mark.slow
+async def test_a_lost_write_is_repeated_as_soon_as_a_new_term_begins(autojump_clock, monkeypatch):
+    """A probe would also prove that the write is lost, but about a second later."""
+    async with settled_cluster() as (cluster, leader, successor):
+        follower = cluster.others(leader)[1]
+        withheld = intercept_forwards(monkeypatch, leader, 1)
+        with trio.fail_after(0.25):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(follower.client.put, "key", "value")
+                await trio.sleep(0.01)
+                await transfer(cluster, leader)
+        assert (len(withheld), cluster.leader(), await version_of(follower, "key")) == (1, successor, 1)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("has_later_write", [False, True])
 async def test_a_delayed_forwarded_proposal_is_resent_and_applied_only_once(
     autojump_clock, monkeypatch, has_later_write
