@@ -1,7 +1,7 @@
 """Runs the long checks that CI leaves out, and prints one summary.
 
-The matrices and the random runs get a seeded share of a fixed CPU time, which is planned for about 90 minutes on two
-cores. `--full` runs them completely, and leaves out nothing for being unchanged or for having passed in CI.
+It takes about two hours on two cores, because the matrices and the random runs get a seeded share of a fixed CPU time.
+`--full` runs them completely, and leaves out nothing for being unchanged or for having passed in CI.
 
 Results are saved after each check, so the same command resumes after an interruption. A result counts only for the
 source that it was made with. A failed check is not repeated, because another seed would hide the failure: fix the
