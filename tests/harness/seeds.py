@@ -16,6 +16,8 @@ from collections.abc import Callable, Mapping
 from pkgutil import resolve_name
 from random import Random
 
+from trioetcd.util.error_groups import first_error, leaves
+
 SEED_SECONDS_MAX = 60  # of CPU time
 SEED_VARIABLE = "TRIOETCDTEST_SEED"
 """Set by `python -m tests long-tests --seed`."""
@@ -38,16 +40,14 @@ def run_seeds(run_seed: Callable[[int], Mapping[str, int] | None], description: 
         signal.setitimer(signal.ITIMER_VIRTUAL, SEED_SECONDS_MAX)
         try:
             reached.update(run_seed(seed))
-        except Exception as error:  # noqa: BLE001 # reported with its seed
-            cause: BaseException = error
-            while isinstance(cause, ExceptionGroup):
-                cause = cause.exceptions[0]
+        except BaseException as error:  # a failed `pytest.raises` is no `Exception`
+            if any(isinstance(leaf, KeyboardInterrupt) for leaf in leaves(error)):
+                error.add_note(f"in seed {seed}")
+                raise
+            cause = first_error(error)
             print(f"FAILED seed {seed}: {type(cause).__name__}: {cause}")
             traceback.print_exception(cause, limit=-8, file=sys.stdout, chain=False)
             return 1
-        except BaseException as error:  # such as a failed `pytest.raises`
-            error.add_note(f"in seed {seed}")
-            raise
         if time.process_time() >= arguments.seconds:
             break
     print(f"Seeds {arguments.seed} to {seed} passed in {time.process_time():.0f} CPU-seconds")

@@ -7,10 +7,12 @@ import subprocess
 import sys
 from importlib.util import find_spec
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from tests.__main__ import RUNNERS
+from tests.harness import seeds
 from tests.harness.import_contract import violations
 from tests.harness.servers import REPOSITORY
 from tests.harness.work import Counts
@@ -126,6 +128,31 @@ def test_every_long_run_exists() -> None:
     assert [name for name, (module, _) in RUNNERS.items() if not find_spec(module)] == []
     command = [sys.executable, "-m", "tests", "wal", "--seed=0", "--count=1"]
     assert b"Seeds 0 to 0 passed" in subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=True).stdout
+
+
+@pytest.fixture
+def run_failing_seed(monkeypatch):
+    """Return a function that runs seed 7, which raises the given error, and returns the exit code."""
+    monkeypatch.setattr(sys, "argv", ["seeds", "--seed=7", "--count=1"])
+    monkeypatch.setattr(seeds, "signal", Mock())  # its timer would outlive the test
+    return lambda error: seeds.run_seeds(Mock(side_effect=error), None)
+
+
+def in_nursery(error):
+    return BaseExceptionGroup("", [error])
+
+
+@pytest.mark.parametrize("wrap", [lambda error: error, in_nursery], ids=["bare", "in a nursery"])
+@pytest.mark.parametrize("kind", [AssertionError, pytest.fail.Exception])
+def test_a_failed_seed_is_reported_with_its_symptom(run_failing_seed, capsys, kind, wrap):
+    assert run_failing_seed(wrap(kind("a symptom"))) == 1
+    assert capsys.readouterr().out.startswith(f"FAILED seed 7: {kind.__name__}: a symptom\n")
+
+
+def test_an_interrupted_seed_has_not_failed(run_failing_seed):
+    with pytest.RaisesGroup(KeyboardInterrupt) as raised:
+        run_failing_seed(in_nursery(KeyboardInterrupt()))
+    assert raised.value.__notes__ == ["in seed 7"]
 
 
 def test_the_smoke_list_names_existing_tests() -> None:
