@@ -55,7 +55,7 @@ def test_each_run_has_the_options_that_a_release_passes(runner):
 
 
 def planned_minutes(checks):
-    """Return when the last check ends on two cores, if each takes its estimated time."""
+    """Return when the last check ends on two cores, if each takes its planned time."""
     waiting, ends, now = dict(checks), {}, 0
     while waiting or ends:
         while name := release.next_check(waiting, {one: checks[one] for one in ends}, 2):
