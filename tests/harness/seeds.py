@@ -40,7 +40,7 @@ def run_seeds(run_seed: Callable[[int], Mapping[str, int] | None], description: 
         signal.setitimer(signal.ITIMER_VIRTUAL, SEED_SECONDS_MAX)
         try:
             reached.update(run_seed(seed))
-        except BaseException as error:  # a failed `pytest.raises` is no `Exception`
+        except BaseException as error:  # pytest's `Failed` is not an `Exception`
             if any(isinstance(leaf, KeyboardInterrupt) for leaf in leaves(error)):
                 error.add_note(f"in seed {seed}")
                 raise
