@@ -216,7 +216,8 @@ def plain(output: bytes, server: Server) -> str:
     text = output.decode("utf-8", "backslashreplace")
     if "\u250c" in text:  # column widths depend on the masked values
         text = re.sub(r"\u2500+", "-", re.sub(" +", " ", text))
-    text = text.replace(str(server.client_port), "PORT").replace(str(server.peer_port), "PEER")
+    for port, mask in ((server.client_port, "PORT"), (server.peer_port, "PEER")):
+        text = text.replace(f"127.0.0.1:{port}", f"127.0.0.1:{mask}")  # an ID, hash or size can have the same digits
     text = text.replace(server.name, "NAME")
     text = re.sub(r"\b(?=[a-f]*\d)[0-9a-f]{12,16}\b|\b\d{12,20}\b", "ID", text)
     text = re.sub(r"\b\d+(\.\d+)?(ms|\u00b5s|s)\b", "TIME", text)
@@ -225,6 +226,13 @@ def plain(output: bytes, server: Server) -> str:
     text = re.sub(r"\b3\.\d+\.\d+\b|\b\d+%", "X", text)  # versions, and the unused percentage of a database
     text = re.sub(r"(true|false)(, | \u2502 )\d+\2\d+\2\d+\2", r"\1\2N\2N\2N\2", text)  # Raft's term and indexes
     return re.sub(r'((?:raft|Raft)\w*"?\s*:)\s*\d+', r"\1 N", text)
+
+
+def test_only_addresses_lose_their_ports(tmp_path: Path) -> None:
+    server = lone_member("trioetcd", tmp_path)
+    port = server.client_port
+    output = f'"MemberID" : 1242268383209{port}79 "dbSize":{port} "hash":{port}1 127.0.0.1:{port}'
+    assert plain(output.encode(), server) == f'"MemberID" : ID "dbSize": SIZE "hash":{port}1 127.0.0.1:PORT'
 
 
 @pytest.mark.long(when=lambda kind, write_out: kind == "trioetcd" and write_out != "simple")
