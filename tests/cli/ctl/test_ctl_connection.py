@@ -10,9 +10,11 @@ from click.testing import CliRunner, Result
 
 from trioetcd.api import messages as m
 from trioetcd.cli import main
+from trioetcd.cli.ctl.settings import Settings
 from trioetcd.config.url import parse_url
 from trioetcd.startup.discovery import endpoints
 from trioetcd.startup.discovery.srv import Record
+from trioetcd.storage.alarms import RETIRING_BIT
 from trioetcd.testing.server import MemoryServer
 
 
@@ -142,3 +144,17 @@ def test_a_command_that_fails_without_quorum_reports_that_there_is_no_leader() -
         assert run("member", "list", "--command-timeout=60s", f"--endpoints={server.endpoints[0]}").exit_code == 0
     assert found.exit_code == 1
     assert "the cluster has no leader; a majority of its members must be running" in found.stderr
+
+
+@pytest.mark.slow
+def test_a_timeout_that_interrupts_the_retries_reports_why_they_were_refused(
+    server: MemoryServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The retries begin with the first refusal, so over a slow link they outlast the command.
+    monkeypatch.setattr(Settings, "short_command_seconds", 600)
+    with server.connect() as client:
+        for member in (1, 1 | RETIRING_BIT):
+            client.call(m.AlarmRequest(action=m.AlarmAction.ACTIVATE, memberID=member, alarm=m.AlarmType.CORRUPT))
+    found = run("get", "k", f"--endpoints={server.endpoints[0]}")
+    assert (found.exit_code, "no response within 5s" in found.stderr) == (1, True)
+    assert "a standby was promoted" in found.stderr

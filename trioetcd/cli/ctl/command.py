@@ -208,7 +208,9 @@ async def _run(settings: Settings, seconds: float, function: Callable[[Invocatio
 
 
 async def timeout_reason(client: Client, settings: Settings, seconds: float) -> str:
-    return f"no response within {seconds:g}s (--command-timeout){await _cause(client, settings)}"
+    # This comes first, because a member that refuses the command may report its status, which clears its last error.
+    attempts = client._channel.describe_endpoints()  # noqa: SLF001 # not in the public API
+    return f"no response within {seconds:g}s (--command-timeout): {await _cause(client, settings) or attempts}"
 
 
 async def _cause(client: Client, settings: Settings) -> str:
@@ -220,15 +222,15 @@ async def _cause(client: Client, settings: Settings) -> str:
                 await probe.status()
         except EtcdError as error:
             if isinstance(error, Unavailable):
-                return f": {error.message}"
+                return error.message
         try:
             status = await client.status()
         except EtcdError:
             return ""
         if status.isLearner:
-            return ": the endpoint is a learner, which serves only status and serializable reads; use a voter"
+            return "the endpoint is a learner, which serves only status and serializable reads; use a voter"
         if not status.leader:
-            return ": the cluster has no leader; a majority of its members must be running and connected"
+            return "the cluster has no leader; a majority of its members must be running and connected"
     return ""
 
 
