@@ -28,12 +28,6 @@ def keep_garbage_collector() -> Iterator[None]:
     gc.set_threshold(*thresholds)
 
 
-@pytest.fixture(autouse=True)
-def leave_the_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The default data directory is relative, and `make serve` keeps a user's data in the checkout's."""
-    monkeypatch.chdir(tmp_path)
-
-
 class FakeMember:
     """Records its configuration, and optionally raises an exception before or after startup."""
 
