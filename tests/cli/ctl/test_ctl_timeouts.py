@@ -73,6 +73,11 @@ def test_other_commands_time_out(run, line, code):
     assert (result.exit_code, "no response within 2s" in result.output) == (code, True), result.output
 
 
+def test_a_timeout_blames_no_endpoint_that_has_not_failed(run):
+    result = run("get key --endpoints=127.0.0.1:1,127.0.0.1:2")
+    assert result.stderr == "Error: no response within 2s (--command-timeout)\n"
+
+
 @pytest.mark.parametrize("line", ["endpoint health", "endpoint status", "endpoint hashkv", "defrag"])
 def test_each_endpoint_has_its_own_timeout_and_its_own_line(run, line):
     result = run(f"{line} --endpoints=127.0.0.1:1,127.0.0.1:2")

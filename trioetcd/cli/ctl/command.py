@@ -209,8 +209,9 @@ async def _run(settings: Settings, seconds: float, function: Callable[[Invocatio
 
 async def timeout_reason(client: Client, settings: Settings, seconds: float) -> str:
     # This comes first, because a member that refuses the command may report its status, which clears its last error.
-    attempts = client._channel.describe_endpoints()  # noqa: SLF001 # not in the public API
-    return f"no response within {seconds:g}s (--command-timeout): {await _cause(client, settings) or attempts}"
+    failures = client._channel.describe_endpoints(failed_only=True)  # noqa: SLF001 # not in the public API
+    cause = await _cause(client, settings) or failures
+    return f"no response within {seconds:g}s (--command-timeout)" + (f": {cause}" if cause else "")
 
 
 async def _cause(client: Client, settings: Settings) -> str:

@@ -39,9 +39,14 @@ class Contact:
         """True if the endpoint has recently failed or stalled, and has not responded since."""
         return self._now() - self._failed_at < _SUSPECT_SECONDS
 
+    @property
+    def has_failed(self) -> bool:
+        """True from an error until the next response."""
+        return self._is_serving is False
+
     def describe(self) -> str:
         """Return the endpoint's URL with its last error, or with the time of its last response."""
-        if self._is_serving is False:
+        if self.has_failed:
             return f"{self._url}: {self._error}"
         if self._is_serving is None:
             return f"{self._url}: no response yet"
@@ -73,6 +78,6 @@ class Contact:
     def failed(self, reason: str, *, needs_trial: bool) -> None:
         self.needs_trial |= needs_trial
         self._failed_at, self._error = self._now(), reason
-        if self._is_serving is not False:
+        if not self.has_failed:
             LOGGER.warning("%s is unavailable: %r", self._url, reason)  # quoted, because a server wrote parts of it
             self._is_serving = False
