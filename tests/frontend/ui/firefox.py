@@ -4,15 +4,16 @@ import base64
 import json
 import os
 import subprocess
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
 import trio
 from trio_websocket import open_websocket_url
 
-from tests.frontend.ui.browser import START_SECONDS_MAX, Page, PageError
+from tests.frontend.ui.browser import START_SECONDS_MAX, WAIT_SECONDS_MAX, Page, PageError
+from tests.harness.calls import wait_for
 from tests.harness.tiers import require
 
 _KEYS = {"Enter": "\ue006", "Tab": "\ue004"}
@@ -23,12 +24,17 @@ def firefox() -> str:
 
 
 class FirefoxPage(Page):
-    """The browser's only tab."""
+    """A tab that shares no cookies, storage or preloaded scripts with earlier ones."""
 
     async def attach(self) -> None:
         await self.send("session.new", capabilities={})
         await self.send("session.subscribe", events=["log.entryAdded"])
-        self._context = (await self.send("browsingContext.getTree"))["contexts"][0]["context"]
+        self._user = (await self.send("browser.createUserContext"))["userContext"]
+        self._context = (await self.send("browsingContext.create", type="tab", userContext=self._user))["context"]
+
+    async def detach(self) -> None:
+        await self.send("browser.removeUserContext", userContext=self._user)
+        await self.send("session.end")
 
     def _error_text(self, message: dict[str, Any]) -> str:
         return f"{message['error']}: {message['message']}"
@@ -85,26 +91,33 @@ def _plain(remote: dict[str, Any]) -> Any:
     return remote.get("value")
 
 
-@asynccontextmanager
-async def in_firefox(profile: Path) -> AsyncIterator[Page]:
-    """Start the browser with an empty profile, and yield its tab."""
-    await trio.Path(profile).mkdir()
+@contextmanager
+def running_firefox(profile: Path) -> Iterator[str]:
+    """Start the browser in an empty directory, and yield its URL. Tests share it, because that takes 10 CPU-seconds."""
     command = [firefox(), "--headless", "--no-remote", "--profile", str(profile), "--remote-debugging-port=0"]
-    process = subprocess.Popen(  # noqa: ASYNC220 # starting it takes a moment, and nothing else runs here
-        command, env={**os.environ, "HOME": str(profile)}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-    try:
-        address = trio.Path(profile / "WebDriverBiDiServer.json")
-        with trio.fail_after(START_SECONDS_MAX):
-            while not await address.exists() or "}" not in await address.read_text():
-                assert process.poll() is None, f"the browser exited at startup with code {process.returncode}"
-                await trio.sleep(0.05)
-        url = "ws://{ws_host}:{ws_port}/session".format_map(json.loads(await address.read_text()))
-        async with open_websocket_url(url, max_message_size=1 << 26) as socket:
-            page = FirefoxPage(socket)
-            await page.attach()
+    environment, address = {**os.environ, "HOME": str(profile)}, profile / "WebDriverBiDiServer.json"
+    with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+
+        def read_url() -> str | None:
+            assert process.poll() is None, f"the browser exited at startup with code {process.returncode}"
+            if not address.exists() or "}" not in (text := address.read_text()):
+                return None
+            return "ws://{ws_host}:{ws_port}/session".format_map(json.loads(text))
+
+        try:
+            yield wait_for(read_url, "the browser to start", seconds_max=START_SECONDS_MAX)
+        finally:
+            process.terminate()
+
+
+@asynccontextmanager
+async def in_firefox(url: str) -> AsyncIterator[Page]:
+    """Open a tab in a running browser, which allows only one session at a time."""
+    async with open_websocket_url(url, max_message_size=1 << 26) as socket:
+        page = FirefoxPage(socket)
+        await page.attach()
+        try:
             yield page
-    finally:
-        process.terminate()
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(process.wait)
+        finally:
+            with trio.fail_after(WAIT_SECONDS_MAX, shield=True):
+                await page.detach()

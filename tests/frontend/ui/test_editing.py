@@ -23,7 +23,7 @@ from tests.frontend.ui.dashboard import (
     stored,
     texts,
 )
-from tests.frontend.ui.firefox import firefox, in_firefox
+from tests.frontend.ui.firefox import in_firefox, running_firefox
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import b64, call, put
 
@@ -32,10 +32,13 @@ UNWATCHED = {"v3/watch": "mute"}
 
 
 @pytest.fixture(scope="module", params=["chromium", "firefox"])
-def browser(request):
-    require, start = {"chromium": (chromium, in_chromium), "firefox": (firefox, in_firefox)}[request.param]
-    require()  # Skips the tests before the member starts.
-    return start
+def browser(request, tmp_path_factory):
+    if request.param == "chromium":
+        chromium()  # Skips the tests before the member starts.
+        yield in_chromium
+    else:
+        with running_firefox(tmp_path_factory.mktemp("firefox")) as url:
+            yield lambda _profile: in_firefox(url)
 
 
 @pytest.fixture(scope="module")
