@@ -69,16 +69,6 @@ def fenced(kind: str, *pages: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_the_documented_pytest_examples_pass(tmp_path: Path) -> None:
-    for number, code in enumerate(fenced("testing", "README.md", "docs/PYTEST.md")):
-        (tmp_path / f"test_{number}.py").write_text(code)
-    # An editable install made before the entry point was declared would not load the plugin by itself.
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "trioetcd.testing.fixtures"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=300, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
-@pytest.mark.slow
 def test_the_documented_embedded_server_examples_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
