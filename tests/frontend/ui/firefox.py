@@ -5,14 +5,14 @@ import json
 import os
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
 import trio
 from trio_websocket import open_websocket_url
 
-from tests.frontend.ui.browser import START_SECONDS_MAX, WAIT_SECONDS_MAX, Page, PageError
+from tests.frontend.ui.browser import START_SECONDS_MAX, Page, PageError
 from tests.harness.calls import wait_for
 from tests.harness.tiers import require
 
@@ -92,8 +92,9 @@ def _plain(remote: dict[str, Any]) -> Any:
 
 
 @contextmanager
-def running_firefox(profile: Path) -> Iterator[str]:
-    """Start the browser in an empty directory, and yield its URL. Tests share it, because that takes 10 CPU-seconds."""
+def _running(profile: Path) -> Iterator[str]:
+    """Start the browser with an empty profile, and yield its URL."""
+    profile.mkdir()
     command = [firefox(), "--headless", "--no-remote", "--profile", str(profile), "--remote-debugging-port=0"]
     environment, address = {**os.environ, "HOME": str(profile)}, profile / "WebDriverBiDiServer.json"
     with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
@@ -110,14 +111,26 @@ def running_firefox(profile: Path) -> Iterator[str]:
             process.terminate()
 
 
-@asynccontextmanager
-async def in_firefox(url: str) -> AsyncIterator[Page]:
-    """Open a tab in a running browser, which allows only one session at a time."""
-    async with open_websocket_url(url, max_message_size=1 << 26) as socket:
-        page = FirefoxPage(socket)
-        await page.attach()
-        try:
+class Firefox:
+    """A browser that tests share, because starting it takes 10 CPU-seconds."""
+
+    def __init__(self) -> None:
+        self._process = ExitStack()
+        self._idle_url: str | None = None
+
+    def close(self) -> None:
+        self._process.close()
+
+    @asynccontextmanager
+    async def tab(self, profile: Path) -> AsyncIterator[Page]:
+        """Firefox allows only one session, and a failed block leaves its own open. The next one gets a new browser."""
+        url, self._idle_url = self._idle_url, None
+        if url is None:
+            self.close()
+            url = self._process.enter_context(_running(profile))
+        async with open_websocket_url(url, max_message_size=1 << 26) as socket:
+            page = FirefoxPage(socket)
+            await page.attach()
             yield page
-        finally:
-            with trio.fail_after(WAIT_SECONDS_MAX, shield=True):
-                await page.detach()
+            await page.detach()
+        self._idle_url = url

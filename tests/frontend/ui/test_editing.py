@@ -1,6 +1,7 @@
 """The key editor saves only what its user meant, and reports what became of it."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -23,7 +24,7 @@ from tests.frontend.ui.dashboard import (
     stored,
     texts,
 )
-from tests.frontend.ui.firefox import in_firefox, running_firefox
+from tests.frontend.ui.firefox import Firefox, firefox
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import b64, call, put
 
@@ -32,13 +33,14 @@ UNWATCHED = {"v3/watch": "mute"}
 
 
 @pytest.fixture(scope="module", params=["chromium", "firefox"])
-def browser(request, tmp_path_factory):
+def browser(request):
     if request.param == "chromium":
         chromium()  # Skips the tests before the member starts.
         yield in_chromium
     else:
-        with running_firefox(tmp_path_factory.mktemp("firefox")) as url:
-            yield lambda _profile: in_firefox(url)
+        firefox()
+        with closing(Firefox()) as shared:
+            yield shared.tab
 
 
 @pytest.fixture(scope="module")
