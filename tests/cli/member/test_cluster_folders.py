@@ -23,11 +23,6 @@ from trioetcd.config.layout import Layout
 from trioetcd.config.sources import gather
 
 
-@pytest.fixture(autouse=True)
-def _in_temporary_directory(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-
-
 def start(folder, size=1):
     """Return the configuration with which the first member would start."""
     with ExitStack() as reserved:
