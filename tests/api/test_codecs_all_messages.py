@@ -187,6 +187,7 @@ def _with_strangers(value: Any, draw: st.DrawFn) -> Any:
     return {**before, **known, "\u00e9[": draw(_JSON)}
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("cls", _WRONG)
 @settings(FAST, max_examples=40)
@@ -234,6 +235,7 @@ def test_the_compiled_json_decoder_agrees_with_the_general_purpose_decoder(cls: 
     assert _outcome(_decode_in_slices, cls, bytes(text)) == expected
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("cls", [m.TxnRequest, m.RangeResponse, m.WatchCreateRequest, m.Compare, m.StatusResponse])
 @settings(FAST, max_examples=150)

@@ -48,6 +48,7 @@ def test_every_workload_runs_on_three_members_with_slow_disks() -> None:
     assert samples["update-1"][0]["rate"] <= 50, "each sequential write must wait for a delayed fsync"
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("line", "error"), [("get", "wrong version"), ("list", "wrong size"), ("update", "wrong key or value")]

@@ -13,6 +13,7 @@ def test_every_command_has_a_row_or_makes_no_requests():
     assert commands >= WITHOUT_REQUESTS
 
 
+@pytest.mark.long(ci_cases=4)
 @pytest.mark.slow(quick_cases=4)
 @pytest.mark.slow(unless={"name": "put"})
 @pytest.mark.long(when=lambda name: name.startswith(("standby", "member", "join", "make-mirror")))

@@ -30,6 +30,7 @@ REGRESSIONS = [
 ]
 
 
+@pytest.mark.long(ci_cases=4)
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.slow(unless={"name": "Watch.__anext__: resuming"})
 @pytest.mark.parametrize(("name", "wire", "kind"), REGRESSIONS)
@@ -37,6 +38,7 @@ def test_a_row_that_has_failed_before(name, wire, kind):
     assert disturb_everywhere(name, wire, kind)
 
 
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.long(
     when=lambda name: not name.startswith(("Watch", "Client.get", "Client.put", "Client.txn", "Client.lock"))

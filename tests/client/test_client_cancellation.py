@@ -77,6 +77,7 @@ def cancel_everywhere(name, transport, *, stalls=False, timeout=None):
     simulate(main, seed=0)
 
 
+@pytest.mark.long(ci_cases=19)
 @pytest.mark.slow(unless={"name": "Client.put"})
 @pytest.mark.long(when=lambda wire: wire == "json")
 @pytest.mark.parametrize("wire", ["grpc", "json"])
@@ -85,6 +86,7 @@ def test_an_operation_can_be_cancelled_at_each_checkpoint(name, wire):
     cancel_everywhere(name, wire)
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", WITH_CLEANUP)
 def test_an_operation_can_be_cancelled_at_each_checkpoint_while_the_member_stalls(name):

@@ -405,6 +405,7 @@ def test_updates_of_directories_differ_from_etcd_3_5(pair: Pair) -> None:
     assert (difference.step_number, difference.expected[0][:3], difference.got[0][:3]) == (3, "500", "200")
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("path", ["//v2/keys/moved", "/v2/keys//moved", "/v2/keys/a/../moved"])
 def test_a_redirected_write_keeps_its_value_unlike_in_etcd_3_5(pair: Pair, path: str) -> None:
     command = [require("curl"), "--silent", "--noproxy", "*", "--path-as-is", "-L", "-X", "PUT", "-d", "value=kept"]

@@ -320,6 +320,7 @@ async def test_the_deadlines_that_an_earlier_release_saved_count(tmp_path, wall,
     assert await time_left(tmp_path) == 50
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("run", "minutes"), [(embed, 58), (crashing, 59)])  # a crash leaves the renewal's margin
 async def test_rolling_back_honors_a_renewal(tmp_path, wall, monkeypatch, run, minutes):

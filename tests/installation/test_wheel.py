@@ -68,6 +68,7 @@ def pyright_errors(python: Path, folder: Path) -> dict[tuple[str, int], str]:
     return {(Path(one["file"]).name, one["range"]["start"]["line"] + 1): one["message"] for one in found}
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("check", [mypy_errors, pyright_errors], ids=["mypy", "pyright"])
 def test_type_checkers_accept_the_examples_and_report_deliberate_type_errors(
     python: Path, tmp_path: Path, check
@@ -162,6 +163,7 @@ def test_installing_needs_no_compiler(platform: str, version: str) -> None:
     assert ("\nplyvel" in resolved) == ("windows" not in platform and version == NEWEST_WITH_LEVELDB)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("version", [NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
 def test_the_dependencies_of_make_test_need_no_compiler(version: str) -> None:
     target = ("--python-platform=x86_64-manylinux_2_28", f"--python-version={version}", "--python", sys.executable)

@@ -114,6 +114,7 @@ async def test_a_crash_loses_no_acknowledged_write(
             assert await contents(member) == written
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.TORN, CrashMode.ZEROED])
 @pytest.mark.slow
 async def test_acknowledged_writes_survive_a_crash_at_every_disk_operation(

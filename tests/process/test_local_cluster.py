@@ -39,6 +39,7 @@ def assert_restarts(message: str, endpoints: str) -> None:
             member.kill()
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGHUP])
 def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_sighup(

@@ -24,6 +24,7 @@ main()
 SERVE = "serve --listen-client-urls=http://{0} --advertise-client-urls=http://{0} --listen-peer-urls=http://{1}"
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize(
     ("line", "ready", "code"),
     [

@@ -183,6 +183,7 @@ def identity(server: Server) -> tuple[object, ...]:
     return listed["header"]["cluster_id"], listed["header"]["member_id"], listed["members"]
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @each_etcd
 def test_a_single_member_data_dir_is_converted_and_etcd_can_run_on_the_saved_original(
@@ -205,6 +206,7 @@ def test_a_single_member_data_dir_is_converted_and_etcd_can_run_on_the_saved_ori
         assert (everything(etcd), identity(etcd)) == before
 
 
+@pytest.mark.long(ci_cases=1)
 @each_etcd
 @pytest.mark.slow
 def test_data_dirs_restored_by_etcdutl_are_converted_at_startup(kind: str, tmp_path: Path) -> None:
@@ -221,6 +223,7 @@ def test_data_dirs_restored_by_etcdutl_are_converted_at_startup(kind: str, tmp_p
         assert set(everything(members[2])[1]) == {"a", "m1", "m2", "m3"}
 
 
+@pytest.mark.long(ci_cases=1)
 @each_etcd
 @pytest.mark.slow
 def test_converting_a_data_dir_from_a_multi_member_cluster_requires_force_new_cluster(

@@ -43,6 +43,7 @@ def assert_serves(member: Server) -> int:
     return found.header.revision
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("was_restored_before", [False, True])
 def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(
     tmp_path: Path, was_restored_before: bool

@@ -128,6 +128,7 @@ def test_mirrors_are_stale_while_the_only_member_is_frozen_and_follow_it_across_
         wait_all(followers, partial(Follower.has, value=b"restarted"), "the write after the restart")
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("proxy", [nginx, traefik])
 def test_watches_and_mirrors_leave_a_frozen_member_that_the_proxy_still_chooses(tmp_path, proxy):
     servers = cluster_of("trioetcd", tmp_path, count=3)

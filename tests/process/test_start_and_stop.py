@@ -250,6 +250,7 @@ def test_database_corruption_never_causes_silent_data_loss(filled: Server) -> No
     check_not_as_if_empty(filled)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST"])
 @pytest.mark.slow
 def test_a_member_with_a_missing_database_file_recovers_all_data_or_refuses_to_start(filled: Server, name: str) -> None:

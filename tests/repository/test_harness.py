@@ -47,6 +47,19 @@ def test_seeded(seed): pass
 @pytest.mark.parametrize("row", [0, 1, 2, 3, pytest.param(4, marks=pytest.mark.slow)])
 def test_matrix(row): pass
 """
+LONG = """
+import pytest
+
+def test_plain(): pass
+
+@pytest.mark.long
+def test_long(): pass
+
+@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(when=lambda row: row == 4)
+@pytest.mark.parametrize("row", range(5))
+def test_matrix(row): pass
+"""
 COSTLY = """
 import subprocess, sys, pytest
 
@@ -83,6 +96,22 @@ def test_each_test_runs_in_either_the_quick_or_the_remaining_tier(tmp_path: Path
     assert "FAILED" not in output
     _, output = run("--remaining", ci="true")
     assert re.findall(r"FAILED .*::test_(\S+)", output) == ["missing"]
+
+
+@pytest.mark.slow
+def test_each_test_runs_either_in_ci_or_before_a_release(tmp_path: Path) -> None:
+    shutil.copy(REPOSITORY / "tests/conftest.py", tmp_path)
+    (tmp_path / "test_sample.py").write_text(LONG)
+    (tmp_path / "pytest.ini").touch()
+
+    def collect(long: str) -> set[str]:
+        command = [sys.executable, "-m", "pytest", "-q", "--collect-only", f"--long={long}", tmp_path]
+        done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=True)
+        return set(re.findall(r"::test_(\S+)", done.stdout))
+
+    in_ci = collect("exclude")
+    assert in_ci in ({"plain", "matrix[0]", "matrix[2]"}, {"plain", "matrix[1]", "matrix[3]"})
+    assert collect("only") == {"long", *(f"matrix[{row}]" for row in range(5))} - in_ci
 
 
 def importers(folder: str, module_pattern: str) -> list[Path]:

@@ -24,6 +24,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow(unless={"seed": 2})
 @pytest.mark.parametrize("seed", range(2, 10, 2))
 def test_a_simulated_cluster_violates_no_invariant(seed):

@@ -444,6 +444,7 @@ async def test_members_that_were_shown_to_be_rolled_back_know_it_after_a_restart
             await others[0].stop()
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("elections", [0, 2])
 async def test_a_rolled_back_majority_without_writes_stops_when_the_intact_member_starts(autojump_clock, elections):

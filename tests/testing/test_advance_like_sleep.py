@@ -26,6 +26,7 @@ def slept(case: Case) -> Record:
     return record(case, advances=False)
 
 
+@pytest.mark.long(ci_cases=6)
 @pytest.mark.long(when=lambda case: case.story != "quota" and case.seed not in {0, 5})
 @pytest.mark.parametrize(
     "case",
@@ -88,6 +89,7 @@ PLANTED_BUGS: dict[str, tuple[Case, object, str, object, str]] = {
 }
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
 def test_the_comparison_notices_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     case, owner, name, replacement, subject = PLANTED_BUGS[bug]

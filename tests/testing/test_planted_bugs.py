@@ -26,10 +26,12 @@ def finds_bug(program, seed):
     return False
 
 
+@pytest.mark.long(ci_cases=2)
 def test_the_bug_does_not_show_without_faults(program):
     assert run(program, 0, is_fixed=False, has_faults=False) > 20
 
 
+@pytest.mark.long(ci_cases=2)
 def test_some_seed_finds_the_bug(program):
     assert any(finds_bug(program, seed) for seed in range(20))
 
@@ -41,6 +43,7 @@ def test_a_quarter_of_the_seeds_find_the_bug(program):
     assert len(seeds) >= 5
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_program_passes_and_makes_progress(program, seed):

@@ -40,6 +40,7 @@ class Steps(trio.abc.Instrument):
         self.count += 1
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow(unless={"size": 1, "latency": 0})
 @pytest.mark.parametrize("latency", [0, 0.005])
 @pytest.mark.parametrize("size", [1, 3, 5])
@@ -59,6 +60,7 @@ async def test_an_idle_hour_is_less_work_than_half_a_minute_of_sleep(
         assert skipped(etcd) > HOUR - 1
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_planted", [False, True])
 async def test_members_notice_nothing_of_a_skip(
@@ -270,6 +272,7 @@ async def test_an_advance_that_cannot_skip_ends_with_the_reason(
     assert re.search(rf"\n`advance` could not skip [23] seconds, because {reason}\. ", str(report)), report
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("remedy", [None, "advance less", "raise the limit"])
 def test_the_asyncio_fixture_has_the_same_limit_and_its_remedies_work(remedy: str | None) -> None:

@@ -51,6 +51,7 @@ def server() -> Iterator[MemoryServer]:
         yield server
 
 
+@pytest.mark.long(ci_cases=11)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "status", "output"),

@@ -78,6 +78,7 @@ async def restore_volumes_of_different_moments(cluster):
     return newest
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 async def test_volumes_of_different_moments_start_in_the_advised_order(autojump_clock, tmp_path, size):

@@ -37,6 +37,7 @@ def started(kind: str, member: Server, *flags: str, ulimit: str = "-n") -> Itera
             process.kill()
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "ulimit"),

@@ -18,6 +18,7 @@ needs_old_etcd = pytest.mark.skipif(etcd_binary() is None, reason="etcd is not i
 KINDS = ["trioetcd", "newest-etcd"]
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_history_matches_the_model(tmp_path, kind):
     async def kill():

@@ -41,6 +41,7 @@ async def disturb(cluster: MemoryCluster, followers: list[Follower], random: Ran
                     continue  # no leader, or already compacted
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -> None:
     random = Random(7)

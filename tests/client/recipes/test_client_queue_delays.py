@@ -101,6 +101,7 @@ async def test_a_put_whose_response_is_lost_is_still_delayed(autojump_clock):
         assert trio.current_time() - started_at >= 20
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("delay", [20, 200])
 async def test_a_failover_does_not_shorten_a_delay(virtual_etcd, delay):

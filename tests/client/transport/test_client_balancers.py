@@ -43,6 +43,7 @@ async def test_writes_get_past_a_member_that_has_lost_its_peers(autojump_clock, 
                         response = await client.put("k")
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("auth", [False, True])
 @pytest.mark.parametrize("fault", ["pause", "partition"])

@@ -190,6 +190,7 @@ async def raise_bug():
     raise ZeroDivisionError
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("fail", [fail_lookup, trio.sleep_forever, raise_bug])
 async def test_a_spare_that_cannot_be_opened_is_silent_and_tried_ever_more_rarely(autojump_clock, caplog, fail):

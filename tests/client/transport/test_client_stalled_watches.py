@@ -62,6 +62,7 @@ async def wait_value(mirror, value):
             return
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("route", "transport", "fault"),
@@ -88,6 +89,7 @@ async def test_a_watch_and_a_mirror_leave_a_stalled_member(autojump_clock, route
         assert not mirror.is_stale
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("turn", range(3))
 @pytest.mark.parametrize("is_mirror", [False, True])
@@ -161,6 +163,7 @@ async def test_an_expired_token_does_not_hide_a_stall(autojump_clock):
             assert (await anext(watch)).value == b"new"
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("route", "transport"), [("streams", "grpc"), ("connections", "json")])
 async def test_a_healthy_mirror_stays_behind_a_balancer_that_chooses_at_random(autojump_clock, route, transport):
@@ -173,6 +176,7 @@ async def test_a_healthy_mirror_stays_behind_a_balancer_that_chooses_at_random(a
             assert (mirror.is_stale, mirror._loads) == (False, 1)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("route", "transport"), [("streams", "grpc"), ("connections", "json")])
 async def test_a_mirror_stays_until_its_member_stalls_behind_a_balancer_that_avoids_busy_members(
@@ -254,6 +258,7 @@ async def test_a_watch_behind_a_grpc_proxy_moves_only_if_probes_keep_failing(
     assert (len(watches) > 1) == moves
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_a_large_event_arrives_on_a_slow_link(autojump_clock, transport):

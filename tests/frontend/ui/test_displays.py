@@ -136,6 +136,7 @@ async def test_a_stale_page_dims_a_draft_once(server: Server, tmp_path) -> None:
             assert await page.value(f"{around}.filter((one) => getComputedStyle(one).opacity < 1).length") == 1
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(
     ("search", "found"), [("", "250 keys, showing the first 200 rows"), ("n", "The first 200 matching keys")]
 )
@@ -207,6 +208,7 @@ def proxy_port(server: Server, tmp_path) -> Iterator[int]:
         yield port
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("host", ["localhost", "proxy.internal", "proxy.example"])
 async def test_the_dashboard_works_behind_a_reverse_proxy_with_a_path_prefix(
     server: Server, proxy_port: int, tmp_path, monkeypatch: pytest.MonkeyPatch, host: str

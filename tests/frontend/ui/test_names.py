@@ -160,6 +160,7 @@ async def test_a_visible_name_is_shown_unchanged_and_typing_it_finds_its_key(
                 await page.wait(f"{names()}.includes({json.dumps(name)})")
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("group", WRITTEN)
 async def test_ordinary_names_have_no_marks(server: Server, tmp_path, group: str) -> None:
     keys = sorted(WRITTEN[group], key=str.encode)

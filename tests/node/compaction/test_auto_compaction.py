@@ -134,6 +134,7 @@ async def test_revision_mode_compacts_every_five_minutes_if_there_are_new_revisi
     assert await rig.run_for(HOUR) == []
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "seconds", "revision"), [(PeriodicCompaction(10.0), 31, 11), (RevisionCompaction(4), 301, 7)]

@@ -73,6 +73,7 @@ def payload_to(member: MemoryMember, appends: list[Message]) -> int:
     return sum(len(entry.data) for message in appends if message.to == member.id for entry in message.entries)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("values", [150, 600])
 async def test_a_follower_receives_what_it_missed_once_whatever_the_size_of_the_store(autojump_clock, appends, values):
@@ -159,6 +160,7 @@ async def test_purged_entries_need_a_snapshot(autojump_clock):
         assert [(line["level"], "purged" in line["reason"]) for line in log.having("needs a")] == [("info", True)]
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["flip", "zero", "truncate", "unreadable"])
 async def test_a_damaged_segment_causes_a_warning_and_a_snapshot(autojump_clock, damage):

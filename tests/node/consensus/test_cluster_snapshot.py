@@ -233,6 +233,7 @@ class CrashInInstallation:
             self._member.power_off(self._mode)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.SUBSET])
 @pytest.mark.slow
 async def test_a_member_recovers_from_a_crash_at_any_step_of_a_snapshot_installation(

@@ -61,6 +61,7 @@ async def transfer(cluster, leader):
     await leader.client.call(m.MoveLeaderRequest(targetID=cluster.others(leader)[0].id))
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("seed", range(3))

@@ -27,6 +27,7 @@ async def found(*members):
     await start_together(*members)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_restored", "keeps_running"), [(False, False), (False, True), (True, False)])
 async def test_a_retired_machine_does_not_stop_a_cluster_that_reuses_the_others(

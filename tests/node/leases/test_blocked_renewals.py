@@ -75,6 +75,7 @@ async def test_a_short_lease_survives_a_stall_of_all_disks_beside_a_checkpointed
             assert [(one.ID, one.TTL) for one in await drain(stream)] == [(LONG, 60)] * 25
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_short_lease_survives_beside_one_that_waits_for_its_revocation(autojump_clock, monkeypatch, route):
@@ -138,6 +139,7 @@ async def test_a_call_does_not_wait_for_the_stalled_disk_of_a_former_leader(auto
             assert (await client.call(request_(ID=lease))).TTL > 0
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("is_unary", [False, True])

@@ -89,6 +89,7 @@ class Iterations(trio.abc.Instrument):
         self.count += 1
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(autojump_clock: MockClock, route):

@@ -110,6 +110,7 @@ async def checks(cluster, result):
     return float(re.search(f'trioetcd_corruption_checks_total{{result="{result}"}} (.*)', text)[1])
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "corrupt"), [(3, [0]), (5, [0, 3]), (5, [1, 2])])
 async def test_the_corrupt_alarm_names_the_members_whose_hash_differs_from_the_majority(

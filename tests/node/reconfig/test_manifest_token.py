@@ -31,6 +31,7 @@ async def test_clusters_in_different_namespaces_share_no_id(autojump_clock):
     assert len(ids) == 8
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("boots_first", [False, True])
 async def test_an_existing_cluster_keeps_its_id_and_replaces_a_lost_volume(autojump_clock, boots_first):

@@ -41,6 +41,7 @@ async def test_removing_a_member_disarms_its_quota_alarm_but_not_a_manually_rais
         assert await remaining_alarms(first) == ([leaving.id] if is_manual else [])
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("reason", [None, "manual", "auto-disarm is off", "the others are full too"])
 @pytest.mark.parametrize("event", ["killed", "isolated"])

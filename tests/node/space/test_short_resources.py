@@ -23,6 +23,7 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("live_share", "megabytes_max"), [(0, 18), (0.4, 45)])
 async def test_a_rewrite_starts_as_soon_as_it_fits_and_no_sooner(tmp_path, autojump_clock, live_share, megabytes_max):

@@ -122,6 +122,7 @@ async def interrupt_after_removal(cluster, member, through):
 # -- healing
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda snapshot_count: snapshot_count == 100000)
 @pytest.mark.parametrize("state", ["new", "existing"])
@@ -621,6 +622,7 @@ async def test_a_process_that_cannot_use_its_directory_removes_nobody(autojump_c
         await assert_is_voter(cluster, member)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda size: size == 5)
 @pytest.mark.parametrize(("size", "down"), [(2, 0), (3, 1), (5, 2)])

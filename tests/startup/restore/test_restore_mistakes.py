@@ -57,6 +57,7 @@ def test_a_directory_with_other_contents_is_accepted(source: Server, tmp_path: P
     restore(source.directory / "one", tmp_path / "member")
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(
     ("odd_file", "token"), [(None, "same"), pytest.param(None, "new", marks=pytest.mark.long), ("one", "same")]
 )

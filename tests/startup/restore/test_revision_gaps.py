@@ -96,6 +96,7 @@ async def test_a_new_member_learns_of_the_gap(autojump_clock, tmp_path, how):
             await new.client.get("app/kept", revision=kept + 1)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 async def test_a_retention_by_count_ignores_the_skipped_revisions(autojump_clock, tmp_path, how):
     async with MemoryCluster(3) as cluster:

@@ -20,6 +20,7 @@ from trioetcd.storage.mvcc.reader import StoredKvs, read_range
 from trioetcd.storage.mvcc.txn import read_txn
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("followed_max", [0, 10_000])
 @pytest.mark.parametrize("seed", range(8))

@@ -25,12 +25,14 @@ def finds_bug(program, call, seed):
     return False
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_other_faults_do_not_show_the_bug(program, call, seed):
     assert run(program, call, seed, *OTHER_FAULTS, is_fixed=False) > 0
 
 
+@pytest.mark.long(ci_cases=2)
 def test_some_seed_finds_the_bug(program, call):
     assert any(finds_bug(program, call, seed) for seed in range(20))
 
@@ -42,6 +44,7 @@ def test_a_quarter_of_the_seeds_find_the_bug(program, call):
     assert len(seeds) >= 5
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_program_passes_and_makes_progress(program, call, seed):

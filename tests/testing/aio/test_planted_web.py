@@ -45,6 +45,7 @@ def finds_bug(bug, seed):
     return bug.startswith("deregisters") and bool(refused)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("bug", BUGS)
 def test_some_seed_finds_the_bug(bug):
     assert any(finds_bug(bug, seed) for seed in range(20))

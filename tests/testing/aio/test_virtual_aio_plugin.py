@@ -67,6 +67,7 @@ PLUGINS = {
 }
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda order: order == 1)
 @pytest.mark.parametrize("order", [1, -1], ids=["first", "last"])
@@ -306,6 +307,7 @@ def test_a_seed_gives_the_same_trace_with_any_hash_seed_and_after_any_other_test
     assert (tmp_path / f"2-{last}.trace").read_text() == traces[last]
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("release", "passed"), [("1.5.0", 14), ("1.6.0", 34)])
 def test_the_tests_in_an_earlier_manual_pass_unchanged(release, passed, tmp_path):

@@ -94,6 +94,7 @@ async def test_a_source_that_was_restored_from_an_older_snapshot_is_not_restored
         assert "Warning: the backup cannot confirm" in archive.restore()
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda archive: archive == "encrypted")
 @pytest.mark.parametrize(("writes", "compacts"), [(0, False), (0, True), (3, False), (3, True)])
@@ -192,6 +193,7 @@ async def test_a_backup_that_missed_the_previous_generation_does_not_hide_a_repl
     assert archive.restore().startswith("Warning: the backup cannot confirm")
 
 
+@pytest.mark.long(ci_cases=4)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("before", "after"), [(0, 1), (1, 9), (9, 1)])
@@ -284,6 +286,7 @@ async def test_a_backup_that_reconnects_is_compared_with_what_a_second_one_recor
         assert f"Restored revision {last} " in archive.restore(f"--generation={number}")
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.usefixtures("earlier_writers")
 @pytest.mark.parametrize("is_restored", [False, True])

@@ -131,6 +131,7 @@ async def test_damage_affects_only_the_restores_that_need_the_object(
                 assert is_restored or (name in needed[number] and name in output), (name, fault, output)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @variants
 async def test_damage_never_hides_a_wiped_source(

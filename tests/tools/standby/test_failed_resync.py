@@ -118,6 +118,7 @@ async def test_a_standby_can_be_promoted_with_its_old_data_after_an_abandoned_re
     assert [kv.key for kv in (await behind.standby_client.get("", prefix=True)).kvs] == [b"first"]
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["start the member", "mend the disks", "remove the member and mend the disks"])
 async def test_members_that_cannot_build_keep_running_while_another_member_is_down(
@@ -173,6 +174,7 @@ async def test_a_member_that_cannot_build_catches_up_from_a_snapshot_of_the_lead
     await standby.wait_converged(timeout_seconds=120)
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_members_reach_the_same_decision_through_crashes_and_failing_disks(

@@ -194,6 +194,7 @@ async def test_an_added_but_unstarted_standby_member_does_not_block_a_forced_pro
     assert await pair.standby_client.get_value("k") == b"v"
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("replicator", ["running", "stopped", "never started"])
 async def test_forced_promotion_is_refused_if_only_the_named_source_member_has_died(

@@ -68,6 +68,7 @@ async def test_a_standby_reports_its_siblings_fence_and_then_follows_the_sibling
     assert await writable(family.successor) == ["standby"]
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["fenced", "stopped", "unchecked", "wiped and stopped"])
 async def test_the_second_standby_is_promoted_only_if_the_operator_ignores_the_fence(

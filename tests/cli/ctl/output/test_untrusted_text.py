@@ -128,6 +128,7 @@ def enter(terminal: int, line: str) -> None:
         shown += os.read(terminal, 4096)
 
 
+@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("shell", SHELLS)
 def test_tab_completed_words_reach_the_command_without_shell_expansion(
     shell: str, endpoint: str, tmp_path: Path
@@ -140,6 +141,7 @@ def test_tab_completed_words_reach_the_command_without_shell_expansion(
             assert (tmp_path / "arguments").read_text().split("\0")[:-1] == expected
 
 
+@pytest.mark.long(ci_cases=2)
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize(("name", "typed", "word"), [("etcdctl", "get val", "value"), ("etcdutl", "hashk", "hashkv")])
 def test_completion_works_under_the_names_of_etcd(
@@ -151,6 +153,7 @@ def test_completion_works_under_the_names_of_etcd(
     assert (tmp_path / "arguments").read_text().split("\0")[-2] == word
 
 
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
 @pytest.mark.parametrize(("before", "after"), [("`", "`"), ("`true; ", "`"), ('"`true; ', '`"'), ('"$(', ')"')])
 def test_a_tab_completed_key_is_not_executed_inside_a_command_substitution(
