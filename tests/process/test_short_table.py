@@ -24,10 +24,11 @@ def cut_table(server: Server) -> str:
     """Write keys to one table, truncate it while the member runs, and return its name."""
     for number in range(KEYS):
         put(server, f"key{number}", f"{number}" * 50_000)
-    call(server, "/v3/maintenance/defragment", {}, seconds_max=30)
     server.stop()  # recent writes are read from memory
     server.spawn()
     server.wait_ready()
+    # This also flushes the writes of the start. A later flush would read the table before the test does.
+    call(server, "/v3/maintenance/defragment", {}, seconds_max=30)
     table = max(server.data_dir.glob("member/db/*.ldb"), key=lambda file: file.stat().st_size)
     with table.open("r+b") as file:
         file.truncate(4096)
