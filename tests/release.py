@@ -1,6 +1,6 @@
 """Runs the long checks that CI leaves out, and prints one summary.
 
-It takes about two hours on two cores. The matrices and the random runs get a seeded share of a fixed CPU time.
+It takes over two hours on two cores. The matrices and the random runs get a seeded share of a fixed CPU time.
 `--full` runs them completely, and leaves out nothing for being unchanged or for having passed in CI.
 
 Results are saved after each check, so the same command resumes after an interruption. A result counts only for the

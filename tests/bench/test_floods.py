@@ -67,7 +67,6 @@ def test_a_light_client_waits_for_a_bounded_amount_of_work(tmp_path, name, proto
     assert excesses(count_waits(tmp_path, name, calls, protocol=protocol, connections=connections)) == {}
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 100])
 def test_costly_transactions_at_a_follower_do_not_hold_up_the_leader(tmp_path, connections):
@@ -102,7 +101,7 @@ def test_large_responses_that_are_not_sliced_wait_for_their_turn(tmp_path, kind,
         cluster.wait_for_success(flood)
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "attribute", "value", "name", "kind", "measure"),

@@ -38,7 +38,7 @@ def test_a_row_that_has_failed_before(name, wire, kind):
     assert disturb_everywhere(name, wire, kind)
 
 
-@pytest.mark.long(ci_cases=5)
+@pytest.mark.long(ci_cases=7)
 @pytest.mark.slow
 @pytest.mark.long(
     when=lambda name: not name.startswith(("Watch", "Client.get", "Client.put", "Client.txn", "Client.lock"))

@@ -39,7 +39,7 @@ def client_of(request: pytest.FixtureRequest) -> Connect:
     return connect
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 async def test_basic_calls_work_against_etcd(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client:
         first = await client.put("calls/a", b"\xff\x00")
@@ -129,7 +129,7 @@ async def test_a_downloaded_snapshot_has_a_valid_checksum(members: list[Server],
         assert data[-32:] == sha256(data[:-32]).digest()
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 async def test_calls_and_watches_survive_a_killed_member(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client, client.watch("failover/", prefix=True) as watch:
@@ -262,7 +262,6 @@ async def test_a_denied_watch_does_not_silence_the_first_watch_of_its_stream(kin
                     assert [(await anext(one)).value for one in (first, second)] == [b"2", b"2"]
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow(unless={"kind": "etcd"})
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd", "trioetcd"])
 async def test_no_json_response_of_a_server_is_taken_for_a_web_servers(kind: str, tmp_path: Path) -> None:

@@ -109,7 +109,7 @@ def system(request):
         yield
 
 
-@pytest.mark.long(ci_cases=6)
+@pytest.mark.long(ci_cases=7)
 @pytest.mark.slow
 @pytest.mark.parametrize("writer", WRITERS)
 async def test_a_lost_write_is_not_repeated_after_its_client_hangs_up(autojump_clock, system, writer):

@@ -100,7 +100,7 @@ async def attempt(call, client):
         await call(client)
 
 
-@pytest.mark.long(ci_cases=10)
+@pytest.mark.long(ci_cases=11)
 @pytest.mark.slow
 @pytest.mark.parametrize("route", ["grpc", "json", "proxy"])
 @pytest.mark.parametrize("ending", ENDINGS)

@@ -28,7 +28,6 @@ def assert_snapshot_restores(folder, expected):
         assert contents(restored) == expected["contents"]
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.long(when=lambda release: release not in {"0.1.0", "2.0.0"})
 @pytest.mark.parametrize("release", HOLDERS["member"])
 def test_a_killed_member_and_its_snapshot_keep_all_data_in_an_upgrade(tmp_path, release):
@@ -42,7 +41,6 @@ def test_a_killed_member_and_its_snapshot_keep_all_data_in_an_upgrade(tmp_path, 
     assert_snapshot_restores(tmp_path, expected)
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.long(when=lambda release: release not in {"0.1.0", PREVIOUS})
 @pytest.mark.parametrize("release", HOLDERS["cluster"])
 def test_a_stopped_cluster_of_any_release_is_upgraded_at_once(tmp_path, release):

@@ -243,7 +243,7 @@ async def test_a_rolled_back_member_stops_even_after_an_election(autojump_clock,
         await write(successor)
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("mistake", ["wipe", "roll back"])

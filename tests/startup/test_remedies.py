@@ -52,7 +52,7 @@ def with_older_wal(member, older):
         member.filesystem.overwrite(WAL / name, 0, older.filesystem.content(WAL / name))
 
 
-@pytest.mark.long(ci_cases=3)
+@pytest.mark.long(ci_cases=4)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "state",

@@ -26,7 +26,7 @@ def slept(case: Case) -> Record:
     return record(case, advances=False)
 
 
-@pytest.mark.long(ci_cases=6)
+@pytest.mark.long(ci_cases=7)
 @pytest.mark.long(when=lambda case: case.story != "quota" and case.seed not in {0, 5})
 @pytest.mark.parametrize(
     "case",

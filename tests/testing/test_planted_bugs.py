@@ -26,12 +26,12 @@ def finds_bug(program, seed):
     return False
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 def test_the_bug_does_not_show_without_faults(program):
     assert run(program, 0, is_fixed=False, has_faults=False) > 20
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 def test_some_seed_finds_the_bug(program):
     assert any(finds_bug(program, seed) for seed in range(20))
 

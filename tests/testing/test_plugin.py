@@ -49,7 +49,7 @@ def test_advancing_the_clock_expires_exactly_the_leases_that_are_due(size: int) 
             assert client.get("0", range_end="9").count == left
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_follower_forwards_writes_immediately_after_the_clock_jumps(seed: int) -> None:

@@ -40,7 +40,7 @@ class Steps(trio.abc.Instrument):
         self.count += 1
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow(unless={"size": 1, "latency": 0})
 @pytest.mark.parametrize("latency", [0, 0.005])
 @pytest.mark.parametrize("size", [1, 3, 5])

@@ -161,7 +161,7 @@ async def test_verify_passes_once_the_wrong_clock_is_corrected(
     assert "the backup is stale" in archive.verify(1, "--max-age=5s")
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("writes", [0, 2])

@@ -42,7 +42,7 @@ from trioetcd.testing.member import open_client
 CLUSTER_ID = 7
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_promoted", [False, True])
 @pytest.mark.parametrize("is_removed", [False, True])
@@ -110,7 +110,6 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_taken_the_ol
         await assert_is_voter(cluster, new)
 
 
-@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("delay_seconds", [0, 0.003, 1])
 @pytest.mark.parametrize("is_same_member", [True, False])

@@ -134,7 +134,7 @@ def test_a_block_ends_if_a_handler_raises_as_exit_begins(client, name, use):
     assert client.queue("q").qsize() == 1
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.long(
     when=lambda use, name: (

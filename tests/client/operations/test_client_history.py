@@ -46,7 +46,7 @@ async def write_five(client):
     return [(number + 2, "PUT", b"k", b"%d" % number) for number in range(5)]
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_history_matches_the_model(autojump_clock, replay_limit, seed):
@@ -116,7 +116,7 @@ async def test_a_slow_replay_is_not_taken_for_an_end_or_a_failure(autojump_clock
         assert replay_limit["revision"] is None
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_root", [True, False])
 async def test_a_member_whose_replays_all_wait_is_not_refused(autojump_clock, monkeypatch, is_root):

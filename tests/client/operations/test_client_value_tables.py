@@ -372,7 +372,7 @@ SHAPES = {
 }
 
 
-@pytest.mark.long(ci_cases=10)
+@pytest.mark.long(ci_cases=11)
 @pytest.mark.slow(unless={"target": "dataclass"})
 @pytest.mark.parametrize("alias", [*ALIASES, *GENERIC_ALIASES])
 @pytest.mark.parametrize("target", TARGETS)

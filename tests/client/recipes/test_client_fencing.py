@@ -15,7 +15,7 @@ def etcd():
         yield server
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @for_each_client

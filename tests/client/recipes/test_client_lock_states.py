@@ -154,7 +154,7 @@ async def outcome(call):
         return type(error)
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda member: member == "restarted")
 @pytest.mark.parametrize("member", ["healthy", "frozen", "restarted"])

@@ -114,7 +114,7 @@ def test_a_cell_that_has_failed_before(name):
     assert not broken_promises(cell, run(cell)), REGRESSIONS[name]
 
 
-@pytest.mark.long(ci_cases=4)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda wire: wire == "json")
 @pytest.mark.parametrize(("wire", "fault"), dict.fromkeys((cell.wire, cell.fault) for cell in CELLS))

@@ -123,7 +123,7 @@ def check(failures):
         pytest.fail("\n".join(lines), pytrace=False)
 
 
-@pytest.mark.long(ci_cases=5)
+@pytest.mark.long(ci_cases=7)
 @pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 @pytest.mark.parametrize("change", CHANGES)
 async def test_the_first_call_after_a_change_succeeds(member, change):

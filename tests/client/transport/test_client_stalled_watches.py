@@ -62,7 +62,7 @@ async def wait_value(mirror, value):
             return
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("route", "transport", "fault"),
@@ -89,7 +89,7 @@ async def test_a_watch_and_a_mirror_leave_a_stalled_member(autojump_clock, route
         assert not mirror.is_stale
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("turn", range(3))
 @pytest.mark.parametrize("is_mirror", [False, True])

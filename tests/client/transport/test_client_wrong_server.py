@@ -51,7 +51,7 @@ async def outcome_of(call):
     return "accepted"
 
 
-@pytest.mark.long(ci_cases=10)
+@pytest.mark.long(ci_cases=11)
 @pytest.mark.slow(unless={"body": b"{}"})
 @pytest.mark.parametrize("credentials", [None, ("alice", "pw")])
 @pytest.mark.parametrize("body", BODIES)

@@ -208,7 +208,6 @@ def proxy_port(server: Server, tmp_path) -> Iterator[int]:
         yield port
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("host", ["localhost", "proxy.internal", "proxy.example"])
 async def test_the_dashboard_works_behind_a_reverse_proxy_with_a_path_prefix(
     server: Server, proxy_port: int, tmp_path, monkeypatch: pytest.MonkeyPatch, host: str

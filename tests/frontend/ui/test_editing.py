@@ -55,7 +55,7 @@ def visit(browser, server: Server, tmp_path):
     return partial(dashboard, server, tmp_path, browser=browser)
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("detour", ["none", "reopen", "format", "unwatched"])
 async def test_only_overwrite_replaces_another_clients_change(server: Server, visit, detour: str) -> None:
     put(server, detour, "first")
@@ -303,7 +303,7 @@ async def test_an_abandoned_name_is_forgotten(server: Server, visit) -> None:
         assert await page.value(f"{NAME}.value") == "three/"
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("last", ["mine", "mine, continued"])
 @pytest.mark.parametrize("is_new", [True, False])
 async def test_a_save_whose_response_was_lost_is_no_conflict(server: Server, visit, is_new: bool, last: str) -> None:

@@ -33,7 +33,7 @@ async def windows(url: str, profile: Path) -> AsyncIterator[dict[str, Page]]:
         yield pages
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("route", ["http", "https", "nginx", "nginx-https"])
 async def test_ten_windows_show_save_and_follow_their_keys(route: str, tmp_path: Path) -> None:
     chromium()  # Skips the test before the member starts.

@@ -59,7 +59,6 @@ def check(role: str, verdicts: list[tuple[Case, str]], *, is_etcd: bool = False)
     assert not wrong, "\n".join([f"{len(wrong)} of {len(verdicts)} verdicts are wrong", *wrong])
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(("role", "version"), [("client", "TLSv1_2"), ("client", "TLSv1_3"), ("peer", "TLSv1_3")])
 @pytest.mark.slow
 @pytest.mark.long(when=lambda version: version == "TLSv1_2")

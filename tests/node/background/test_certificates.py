@@ -51,7 +51,7 @@ async def monitored(nursery, server):
     return log
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("write", [write_certificate, write_ca, write_crl])
 @pytest.mark.parametrize(("days_left", "message"), [(10, "expires soon; renew it"), (-1, "has expired; renew it")])

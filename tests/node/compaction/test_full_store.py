@@ -34,7 +34,6 @@ def machine_of(cluster: MemoryCluster):
     return cluster.members[0].parts.machine
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("live_count", "revisions_kept_min"), [(0, 70), (60, 12), (80, 4)])
 async def test_updates_never_fail_and_when_full_stays(

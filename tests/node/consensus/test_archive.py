@@ -160,7 +160,7 @@ async def test_purged_entries_need_a_snapshot(autojump_clock):
         assert [(line["level"], "purged" in line["reason"]) for line in log.having("needs a")] == [("info", True)]
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["flip", "zero", "truncate", "unreadable"])
 async def test_a_damaged_segment_causes_a_warning_and_a_snapshot(autojump_clock, damage):

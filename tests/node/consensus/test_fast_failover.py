@@ -120,7 +120,7 @@ async def test_without_pre_vote_a_campaign_waits_for_the_election_timeout(
     assert not case.core.campaigns
 
 
-@pytest.mark.long(ci_cases=4)
+@pytest.mark.long(ci_cases=7)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("members", [3, 5])

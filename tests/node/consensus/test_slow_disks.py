@@ -27,7 +27,7 @@ async def grant(member, ttl):
     return await member.services.lease.lease_grant(m.LeaseGrantRequest(TTL=ttl), ANYONE)
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("slow", ["all", "leader", "follower"])
 @pytest.mark.parametrize("fsync_seconds", [0.001, 0.003, 0.01, 0.1])

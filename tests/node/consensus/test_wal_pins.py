@@ -102,7 +102,7 @@ async def test_the_follower_gains_on_a_writer_although_a_read_is_as_slow_as_a_wr
         assert await transfer.finish() == 1
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("event", ["dies during the transfer", "dies after it", "is removed", "has a new leader"])
 async def test_segments_are_released_without_another_write_when_the_follower(autojump_clock, monkeypatch, event):
     async with slow_transfer(monkeypatch) as transfer:

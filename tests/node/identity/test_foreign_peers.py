@@ -74,7 +74,6 @@ async def test_a_member_without_a_quorum_raises_only_the_gauge(autojump_clock):
         assert (foreign_peers(witness), await errors_of(witness)) == (1, ["etcdserver: no leader"])
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_streams", [False, True])
 async def test_a_stale_name_raises_only_the_gauge_of_the_dialers(autojump_clock, keeps_streams):

@@ -151,7 +151,7 @@ def run_case(case, release=None, *, is_mixed=False):
         return simulate(lambda: _run(case, Path(scratch)), seed=0)
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda case: case.kind not in {"twin", "twin of one"} or case.moment == "boot")
 @pytest.mark.parametrize(

@@ -139,7 +139,7 @@ async def test_a_call_does_not_wait_for_the_stalled_disk_of_a_former_leader(auto
             assert (await client.call(request_(ID=lease))).TTL > 0
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("is_unary", [False, True])

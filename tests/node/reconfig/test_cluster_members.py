@@ -524,7 +524,7 @@ async def test_a_replaced_member_rejoins_although_one_peer_lags(
         assert lost.id == added.member.ID
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(4))
 async def test_a_wiped_member_cannot_rejoin_even_if_a_lagging_peer_never_saw_it_start(

@@ -106,7 +106,7 @@ async def hash_for_peer(cluster, leader):
     await cluster.start_all()  # with the initial corruption check
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("find", [send_snapshot, read, back_up, apply_write, rewrite, hash_for_peer])
 async def test_a_leader_that_finds_damage_hands_over_and_exits(tmp_path, autojump_clock, find):

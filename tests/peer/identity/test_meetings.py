@@ -70,7 +70,6 @@ async def test_former_members_yield_to_members_that_were_added_after_the_force(a
             assert any(map(is_marked, former))
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 async def test_founders_that_elected_a_leader_on_empty_disks_replace_themselves(autojump_clock, has_written):

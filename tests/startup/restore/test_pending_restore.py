@@ -198,7 +198,6 @@ def test_after_sudo_the_members_user_owns_the_files(snapshot: Path, tmp_path: Pa
     assert {(one.stat().st_uid, one.stat().st_gid) for one in tmp_path.rglob("*")} == {(12345, 23456)}
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("lost", ["nothing", "wal", "db"])
 def test_a_restore_continues_above_a_force_that_only_a_part_of_the_directory_shows(
     member: Server, snapshot: Path, lost: str

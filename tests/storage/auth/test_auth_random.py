@@ -218,7 +218,7 @@ class Generator:
         )
 
 
-@pytest.mark.long(ci_cases=4)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_random_requests_from_random_users_match_the_model(seed: int) -> None:

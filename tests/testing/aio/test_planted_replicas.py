@@ -32,7 +32,7 @@ def test_the_other_faults_do_not_show_the_bug(program, call, seed):
     assert run(program, call, seed, *OTHER_FAULTS, is_fixed=False) > 0
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 def test_some_seed_finds_the_bug(program, call):
     assert any(finds_bug(program, call, seed) for seed in range(20))
 

@@ -67,7 +67,7 @@ PLUGINS = {
 }
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda order: order == 1)
 @pytest.mark.parametrize("order", [1, -1], ids=["first", "last"])

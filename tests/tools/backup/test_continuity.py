@@ -193,7 +193,7 @@ async def test_a_backup_that_missed_the_previous_generation_does_not_hide_a_repl
     assert archive.restore().startswith("Warning: the backup cannot confirm")
 
 
-@pytest.mark.long(ci_cases=4)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("before", "after"), [(0, 1), (1, 9), (9, 1)])
@@ -286,7 +286,6 @@ async def test_a_backup_that_reconnects_is_compared_with_what_a_second_one_recor
         assert f"Restored revision {last} " in archive.restore(f"--generation={number}")
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.usefixtures("earlier_writers")
 @pytest.mark.parametrize("is_restored", [False, True])

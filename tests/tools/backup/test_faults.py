@@ -286,7 +286,7 @@ cli.main()
 """
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.process
 @pytest.mark.slow
 @pytest.mark.parametrize(

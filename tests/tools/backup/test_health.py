@@ -44,7 +44,7 @@ async def assert_repaired(archive: Backups, seconds_max: float = 120) -> None:
     assert (archive.status().gaps, archive.status().problem) == (1, "")
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.long(when=lambda fault: fault != "missing")
 @pytest.mark.parametrize(

@@ -34,7 +34,7 @@ def export_of(count):
     return "".join(f'{{"key": "k/{number}", "value": "v"}}\n' for number in range(count))
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["interrupt", "timeout", "outage"])
 @pytest.mark.parametrize("is_named", [False, True])

@@ -174,7 +174,7 @@ async def test_a_member_that_cannot_build_catches_up_from_a_snapshot_of_the_lead
     await standby.wait_converged(timeout_seconds=120)
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_members_reach_the_same_decision_through_crashes_and_failing_disks(

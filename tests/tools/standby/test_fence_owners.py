@@ -139,7 +139,6 @@ async def test_unfence_fails_while_another_alarm_stops_the_source(
     assert await writable(pair) == []
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "evidence"), [("trioetcd", "the source"), ("etcd", "the snapshot"), ("etcd", "the replicator")]

@@ -265,7 +265,6 @@ async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluste
     await (pair.reversed() if is_promoted else pair).rejoin()
 
 
-@pytest.mark.long(ci_cases=2)
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "is_behind"), [(1, False), (1, True), (3, False), (3, True)])
 async def test_rejoin_on_a_slow_disk_recognizes_its_own_repeated_requests(

@@ -235,7 +235,6 @@ def test_only_addresses_lose_their_ports(tmp_path: Path) -> None:
     assert plain(output.encode(), server) == f'"MemberID" : ID "dbSize": SIZE "hash":{port}1 127.0.0.1:PORT'
 
 
-@pytest.mark.long(ci_cases=2)
 @pytest.mark.long(when=lambda kind, write_out: kind == "trioetcd" and write_out != "simple")
 @pytest.mark.parametrize("write_out", FORMATS)
 @pytest.mark.parametrize("kind", ["etcd", "trioetcd"])

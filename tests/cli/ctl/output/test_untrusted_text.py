@@ -141,7 +141,7 @@ def test_tab_completed_words_reach_the_command_without_shell_expansion(
             assert (tmp_path / "arguments").read_text().split("\0")[:-1] == expected
 
 
-@pytest.mark.long(ci_cases=2)
+@pytest.mark.long(ci_cases=5)
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize(("name", "typed", "word"), [("etcdctl", "get val", "value"), ("etcdutl", "hashk", "hashkv")])
 def test_completion_works_under_the_names_of_etcd(
