@@ -19,7 +19,7 @@ from tests.client.flavors import FLAVORS, PATIENCE_SECONDS, AsyncSyntax, decorat
 from trioetcd.client import LeaseLost, aio
 from trioetcd.client.blocks import CLEANUP_SECONDS
 from trioetcd.client.operations import lease
-from trioetcd.client.recipes import lock_attempt
+from trioetcd.client.recipes.locks import lock_attempt
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
 

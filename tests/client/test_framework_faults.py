@@ -15,7 +15,7 @@ from fastapi.testclient import TestClient
 
 from tests.harness.servers import REPOSITORY
 from trioetcd.client import decode_value
-from trioetcd.client.recipes import key_queue
+from trioetcd.client.recipes.locks import key_queue
 from trioetcd.testing import cluster as cluster_module
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer

@@ -17,7 +17,7 @@ from tests.harness.servers import REPOSITORY
 from tests.manual.programs import FENCED, URL, program_under, run
 from trioetcd.client import LeaseLost, LeaseNotFound, Unavailable, aio
 from trioetcd.client.bridge import thread
-from trioetcd.client.recipes import key_queue
+from trioetcd.client.recipes.locks import key_queue
 
 pytestmark = pytest.mark.slow
 

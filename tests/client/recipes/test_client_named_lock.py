@@ -177,7 +177,7 @@ async def test_a_lock_does_not_load_the_unrelated_keys_under_its_name(autojump_c
 
 @pytest.mark.slow
 async def test_every_waiter_is_found_among_keys_that_resemble_lease_ids(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trioetcd.client.recipes.key_queue._PAGE_SIZES", (1, 1))
+    monkeypatch.setattr("trioetcd.client.recipes.locks.key_queue._PAGE_SIZES", (1, 1))
     random = Random(0)
     async with MemoryCluster(1) as cluster:
         client = cluster.client

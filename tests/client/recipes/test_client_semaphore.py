@@ -11,7 +11,7 @@ import trio
 
 from tests.client.flavors import FLAVORS, decorating, for_each_client
 from trioetcd.client import LeaseLost, LockTimeout
-from trioetcd.client.recipes.key_queue import KeyQueue
+from trioetcd.client.recipes.locks.key_queue import KeyQueue
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
 

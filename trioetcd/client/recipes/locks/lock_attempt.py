@@ -12,8 +12,8 @@ from trioetcd.client.blocks import Actor
 from trioetcd.client.errors import LockTimeout
 from trioetcd.client.log import LOGGER
 from trioetcd.client.operations.lease import Lease
-from trioetcd.client.recipes.key_queue import KeyQueue
-from trioetcd.client.recipes.lock import Lock, open_lock
+from trioetcd.client.recipes.locks.key_queue import KeyQueue
+from trioetcd.client.recipes.locks.lock import Lock, open_lock
 from trioetcd.client.recipes.timeouts import check_timeout, deadline_after
 
 REENTERED: Final = "this lock is not reentrant, and the caller is already inside its `with` block"

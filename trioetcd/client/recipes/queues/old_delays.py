@@ -11,7 +11,7 @@ from trioetcd.client.errors import InvalidArgument, NoSpace
 from trioetcd.client.log import LOGGER
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.txn import delete_op, get_op, lease_of, mod_revision_of, put_op, version_of
-from trioetcd.client.recipes.delays import LATER, NAME
+from trioetcd.client.recipes.queues.delays import LATER, NAME
 
 OLD: Final = b"~~"
 OLD_ITEM: Final = OLD + b"item/"

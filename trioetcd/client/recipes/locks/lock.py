@@ -18,7 +18,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client.operations.keys import Text, prefix_end
 from trioetcd.client.operations.lease import Lease
-from trioetcd.client.recipes.key_queue import KeyQueue, Ownership
+from trioetcd.client.recipes.locks.key_queue import KeyQueue, Ownership
 from trioetcd.client.recipes.timeouts import expecting_responses
 from trioetcd.client.transport.channel import Caller
 

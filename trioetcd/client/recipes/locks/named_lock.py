@@ -12,10 +12,10 @@ from trioetcd.client.blocks import Actor, Tasks, wait_cleanup
 from trioetcd.client.decorators import decorate
 from trioetcd.client.errors import LockTimeout
 from trioetcd.client.operations.lease import Lease
-from trioetcd.client.recipes.key_queue import KeyQueue
-from trioetcd.client.recipes.lock import Lock
-from trioetcd.client.recipes.lock_attempt import Attempt, Family, Turns
-from trioetcd.client.recipes.lock_state import Acquisition, Acquisitions, LockState, Slots
+from trioetcd.client.recipes.locks.key_queue import KeyQueue
+from trioetcd.client.recipes.locks.lock import Lock
+from trioetcd.client.recipes.locks.lock_attempt import Attempt, Family, Turns
+from trioetcd.client.recipes.locks.lock_state import Acquisition, Acquisitions, LockState, Slots
 from trioetcd.client.statements import Ticket, paired_exit
 
 _CLOSED: Final = "this client is closed"

@@ -32,7 +32,7 @@ from enum import Enum, auto
 from typing import Final, Literal, Self
 
 from trioetcd.client.blocks import Actor
-from trioetcd.client.recipes.lock_attempt import Attempt
+from trioetcd.client.recipes.locks.lock_attempt import Attempt
 from trioetcd.client.statements import Ticket, take_ticket
 
 type LockState = Literal["free", "waiting", "held", "lost", "releasing"]

@@ -40,13 +40,13 @@ from trioetcd.client.operations.txn import (
     txn_request,
 )
 from trioetcd.client.operations.values import ValueType, check_value_type, decode_value, encode_value
-from trioetcd.client.recipes import delays
-from trioetcd.client.recipes.backlog import COUNTER, RECEIPT, Backlog, name_of, next_item_key
 from trioetcd.client.recipes.deletions import abandon_if_deleted, revision_of
-from trioetcd.client.recipes.lock import this_process
-from trioetcd.client.recipes.receipts import Receipts, Removal
-from trioetcd.client.recipes.returns import Returns
-from trioetcd.client.recipes.shutdown import Shutdown
+from trioetcd.client.recipes.locks.lock import this_process
+from trioetcd.client.recipes.queues import delays
+from trioetcd.client.recipes.queues.backlog import COUNTER, RECEIPT, Backlog, name_of, next_item_key
+from trioetcd.client.recipes.queues.receipts import Receipts, Removal
+from trioetcd.client.recipes.queues.returns import Returns
+from trioetcd.client.recipes.queues.shutdown import Shutdown
 from trioetcd.client.recipes.timeouts import deadline_after, expecting_responses
 from trioetcd.client.transport.failures import is_final, persist
 from trioetcd.util.caches import is_hashable

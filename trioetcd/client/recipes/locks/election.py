@@ -14,7 +14,7 @@ from trioetcd.client.misuse import needs_with
 from trioetcd.client.operations.lease import Lease
 from trioetcd.client.operations.values import Value
 from trioetcd.client.operations.watch import Watch
-from trioetcd.client.recipes.key_queue import KeyQueue, Ownership, Place
+from trioetcd.client.recipes.locks.key_queue import KeyQueue, Ownership, Place
 
 
 class WatchOpener(Protocol):

@@ -32,9 +32,9 @@ from trioetcd.client.blocks import background
 from trioetcd.client.errors import Compacted
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.txn import get_op
-from trioetcd.client.recipes import delays
 from trioetcd.client.recipes.deletions import revision_of
-from trioetcd.client.recipes.old_delays import OLD, OLD_ITEM, move_first
+from trioetcd.client.recipes.queues import delays
+from trioetcd.client.recipes.queues.old_delays import OLD, OLD_ITEM, move_first
 
 ITEM_ID: Final = re.compile(rb"[0-9a-f]{16}|[0-9]{19}")
 _NAME: Final = re.compile(ITEM_ID.pattern + b"|" + delays.NAME.pattern)

@@ -1,0 +1,1 @@
+"""Work queues. Read `queue.py` first."""
