@@ -9,7 +9,7 @@ components:
   - ../kubernetes/components/backup  # or backup-s3
   - ../kubernetes/components/monitoring
 images:
-  - {name: trioetcd, newName: registry.example.com/trioetcd, newTag: 4.0.0}
+  - {name: trioetcd, newName: registry.example.com/trioetcd, newTag: 5.0.0}
 patches:
   - target: {kind: StatefulSet|Deployment}
     patch: |-

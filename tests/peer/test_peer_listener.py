@@ -24,7 +24,7 @@ GOOD = {
     "X-Etcd-Cluster-ID": "c1",
     "X-Server-Version": "3.5.1",
     "X-Min-Cluster-Version": "3.0.0",
-    "X-Release": "3.0.0",
+    "X-Release": "4.0.0",
     "X-PeerURLs": "http://m2:2380",
 }
 UPGRADE = {

@@ -90,7 +90,7 @@ def for_peers(server: Server) -> list[bytes]:
         cluster_id, (own,) = answer.headers["X-Etcd-Cluster-Id"], json.load(answer)
     fields = (
         b"X-Server-From: %x" % own["id"],
-        b"X-Release: 3.0.0",
+        b"X-Release: 4.0.0",
         b"X-Raft-To: %x" % own["id"],
         b"X-Etcd-Cluster-Id: %s" % cluster_id.encode(),
         b"X-Server-Version: 3.5.0",

@@ -62,7 +62,7 @@ def count_operations(op: object) -> int:
 def is_refused_when_full(op: object) -> bool:
     """Return whether the state machine rejects a request while the NOSPACE alarm is active.
 
-    Nested transactions are not inspected, because stored logs and members of 3.0.0 apply them that way. `Quota`
+    Nested transactions are not inspected, because stored logs and members of 4.0.0 apply them that way. `Quota`
     therefore rejects nested puts before they are proposed.
     """
     if isinstance(op, m.TxnRequest):

@@ -11,13 +11,13 @@ import zipfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.compatibility.frozen import write_copies, write_members, write_simulated
+from tests.compatibility.frozen import write_copies, write_members, write_queue, write_simulated
 from tests.compatibility.frozen.archive import HOLDERS, archive_of, freeze
 from tests.compatibility.frozen.members import Release
 from tests.harness.releases import RELEASES, extract_earlier_version
 from tests.harness.servers import REPOSITORY
 
-WRITERS = write_members.WRITERS | write_copies.WRITERS | write_simulated.WRITERS
+WRITERS = write_members.WRITERS | write_copies.WRITERS | write_queue.WRITERS | write_simulated.WRITERS
 
 
 def missing_sets(release: str) -> list[str]:

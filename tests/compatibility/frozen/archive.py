@@ -43,6 +43,8 @@ HOLDERS = {
     "unproven_resync": ["0.4.0"],
     "overtaken_standby": ["0.5.0"],
     "fence": ["0.6.0", *_RECENT],
+    # write_queue.py
+    "queue": releases_since("4.0.0"),
     # write_simulated.py
     "mark_evicted": ["0.6.0", "0.7.0", *_RECENT],
     "mark_rolled_back": ["0.6.0", "0.7.0", *_RECENT],

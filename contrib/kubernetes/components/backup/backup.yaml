@@ -45,7 +45,7 @@ spec:
       # It has no liveness probe, because a restart loses the changes that it has not saved.
       containers:
         - name: backup
-          image: trioetcd:4.0.0
+          image: trioetcd:5.0.0
           imagePullPolicy: Never  # the image is not in any public registry; use IfNotPresent with your own
           securityContext:
             allowPrivilegeEscalation: false
