@@ -41,7 +41,7 @@ async def test_a_lock_stores_its_host_and_process_or_the_given_owner(flavor, etc
     default = f"{socket.gethostname()} pid {os.getpid()}".encode()
     async with flavor.connect(etcd.endpoints) as client:
         make = getattr(client.namespace("n/"), method)
-        for owner, expected in [(None, default), ("job é", "job é".encode()), (b"", b"")]:
+        for owner, expected in [(None, default), ("job é", "job é (limit 1)".encode()), (b"", b"")]:
             async with (lock := make("l", owner=owner)):
                 assert await stored() == [expected]
             await lock.acquire()
@@ -54,7 +54,7 @@ async def test_a_lock_stores_its_host_and_process_or_the_given_owner(flavor, etc
 
 async def test_a_simulation_does_not_depend_on_the_host_or_the_process(autojump_clock):
     async with (etcd := VirtualEtcd(1)).running(), etcd.connect() as client, client.namespace("n/").lock("l"):
-        assert [pair.value for pair in (await client.get("n/", prefix=True)).kvs] == [b"simulation"]
+        assert [pair.value for pair in (await client.get("n/", prefix=True)).kvs] == [b"simulation (limit 1)"]
 
 
 @pytest.mark.process

@@ -12,7 +12,6 @@ key order, skipping the ranges whose names cannot be lease IDs.
 """
 
 import math
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
@@ -33,13 +32,12 @@ from trioetcd.client.operations.lease import Lease
 from trioetcd.client.operations.namespace import GuardKey
 from trioetcd.client.operations.txn import create_revision_of, get_op, put_op
 from trioetcd.client.operations.values import Value
+from trioetcd.client.recipes import layouts
 from trioetcd.client.recipes.deletions import abandon_if_deleted, is_detached, read_key, revision_of, wait_deleted
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.failures import is_final, persist
 
 _HEX_DIGITS: Final = b"0123456789abcdef"
-_LEASE_ID: Final = re.compile(rb"-?(?:[1-9a-f][0-9a-f]{0,15})?")
-"""Matches as much of a name as could be the start of a lease ID."""
 _PAGE_SIZES: Final = (64, 4096)  # the first and the largest
 _POLL_SECONDS: Final = 0.5
 _RECHECK_SECONDS: Final = 10.0
@@ -116,9 +114,9 @@ class KeyQueue:
         self.limit = limit or 1
         self.is_semaphore = limit is not None
         self.kind = "semaphore" if self.is_semaphore else "lock"
-        self.prefix = to_bytes(name) + b"/"
         self.name = to_bytes(name)
-        self._start, self._end = self.prefix + b"-", self.prefix + b"g"  # the range of all possible waiters
+        self.prefix = layouts.lock_prefix(self.name)
+        self._start, self._end = layouts.lock_range(self.name)
         self._by = " by"  # introduces the owner of the oldest candidate
         self.channel = channel
         self._calls = Calls(channel=channel, random=random)
@@ -157,7 +155,9 @@ class KeyQueue:
         async with background() as nursery:
             while len(ahead := place.ahead_in(found)) >= self.limit:
                 if trio.current_time() >= deadline:
-                    owner = min(ahead, key=_CREATED).value[:_OWNER_BYTES_MAX].decode(errors="replace")
+                    value = min(ahead, key=_CREATED).value
+                    name, limit = layouts.parse_lock_value(value)
+                    owner = (name if limit == 1 else value)[:_OWNER_BYTES_MAX].decode(errors="replace")
                     by = f"{self._by} {owner!r}" if owner else ""
                     raise LockTimeout(f"the {self.kind} {self.name!r} is still held{by}")
                 with trio.move_on_at(deadline):
@@ -237,7 +237,7 @@ class KeyQueue:
 
     def _next_possible(self, key: bytes) -> bytes:
         """Return a key after `key`, such that no waiter can lie between them."""
-        match = _LEASE_ID.match(key, len(self.prefix))
+        match = layouts.LEASE_ID_START.match(key, len(self.prefix))
         assert match is not None, "the pattern matches the empty string"
         valid, rest = key[: match.end()], key[match.end() :]
         if not rest:
@@ -246,7 +246,7 @@ class KeyQueue:
         return prefix_end(valid) if digit is None else valid + bytes([digit])
 
     def _key_of(self, lease: int) -> bytes:
-        return self.prefix + f"{lease:x}".encode()
+        return layouts.lock_key(self.name, lease)
 
     async def _enter(self, key: bytes, lease: int, value: Value) -> Place:
         request = m.TxnRequest(

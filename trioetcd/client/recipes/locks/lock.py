@@ -18,6 +18,7 @@ import trio
 from trioetcd.api import messages as m
 from trioetcd.client.operations.keys import Text, prefix_end
 from trioetcd.client.operations.lease import Lease
+from trioetcd.client.recipes import layouts
 from trioetcd.client.recipes.locks.key_queue import KeyQueue, Ownership
 from trioetcd.client.recipes.timeouts import expecting_responses
 from trioetcd.client.transport.channel import Caller
@@ -40,7 +41,7 @@ class _Slot(Lock):
 
 def this_process() -> bytes:
     """Return the default owner of a lock."""
-    return os.fsencode(f"{socket.gethostname()} pid {os.getpid()}")
+    return layouts.process_owner(socket.gethostname(), os.getpid())
 
 
 @asynccontextmanager
@@ -71,8 +72,8 @@ class SharedKeyQueue(KeyQueue):
 
     def __init__(self, *, channel: Caller, random: Random, name: Text, writes: bool) -> None:
         super().__init__(channel=channel, random=random, name=name)
-        readers, writers = self.prefix + b"read/", self.prefix + b"write/"
-        self._entry = writers if writes else readers
+        readers, writers = layouts.lock_prefix(self.name, "read"), layouts.lock_prefix(self.name, "write")
+        self._mode: layouts.Mode = "write" if writes else "read"
         self._candidates = (readers, writers) if writes else (writers,)
         self._start, self._end = self._candidates[0], prefix_end(writers)
         self._by = " by" if writes else " or awaited by the writer"  # a reader does not see the other readers
@@ -85,4 +86,4 @@ class SharedKeyQueue(KeyQueue):
         return key + b"\0" if key.startswith(self._candidates) else self._candidates[-1]
 
     def _key_of(self, lease: int) -> bytes:
-        return self._entry + f"{lease:x}".encode()
+        return layouts.lock_key(self.name, lease, self._mode)
