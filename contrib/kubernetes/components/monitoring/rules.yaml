@@ -10,16 +10,22 @@ spec:
   - name: trioetcd-members
     rules:
     - alert: TrioetcdMemberDown
-      expr: 'up{job="trioetcd"} == 0
-
+      expr: |-
+        up{job="trioetcd"} == 0
         or up == 0 and on (job, instance) last_over_time(trioetcd_build_info[7d])
-
-        or on () absent(trioetcd_build_info)'
+        or on (namespace) group by (namespace, Remote) (
+          etcd_network_known_peers{namespace!=""} and on (namespace, job, instance) trioetcd_build_info
+          unless on (namespace, Remote) label_replace(
+            group by (namespace, Local) (etcd_network_known_peers), "Remote", "$1", "Local", "(.*)"))
+        or on (namespace) group by (namespace) (last_over_time(trioetcd_build_info[1d]))
+          unless on (namespace) trioetcd_build_info
+        or on () absent(trioetcd_build_info)
       for: 3m
       labels:
         severity: critical
       annotations:
-        summary: The member is not running, or Prometheus finds no member at all. The member's log gives the reason.
+        summary: A member is not running, or Prometheus has no target for it. Its log or its Pod's events give the
+          reason.
     - alert: TrioetcdNoLeader
       expr: etcd_server_has_leader == 0 and on (job, instance) trioetcd_build_info
       for: 1m
@@ -64,26 +70,28 @@ spec:
         summary: The limits file cannot be loaded, so this member has no limits after its next start. The log says
           why.
     - alert: TrioetcdQuotaNearlyFull
-      expr: 'etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.9
-
-        and on (job, instance) trioetcd_build_info'
+      expr: |-
+        etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.9
+        and on (job, instance) trioetcd_build_info
       for: 10m
       labels:
         severity: warning
       annotations:
         summary: The database is above 90% of its quota. Compact, delete keys, or raise --quota-backend-bytes.
     - alert: TrioetcdHistoryDiscarded
-      expr: "increase(trioetcd_quota_compactions_total{history=\"wanted\"}[1h]) > 0\nor trioetcd_quota_compactions_total{history=\"\
-        wanted\"} > 0\n  and ignoring (history) time() - process_start_time_seconds < 3600"
+      expr: |-
+        increase(trioetcd_quota_compactions_total{history="wanted"}[1h]) > 0
+        or trioetcd_quota_compactions_total{history="wanted"} > 0
+          and ignoring (history) time() - process_start_time_seconds < 3600
       labels:
         severity: warning
       annotations:
         summary: A quota forced the member to discard history within the retention or the last ten minutes. Its
           log names the quota. Raise it, or find the writer with `trioetcd top --clients`.
     - alert: TrioetcdMemoryNearlyFull
-      expr: 'trioetcd_memory_used_bytes > 0.9 * (trioetcd_memory_limit_bytes > 0)
-
-        or trioetcd_memory_charged_bytes > 0.9 * (trioetcd_memory_quota_bytes > 0)'
+      expr: |-
+        trioetcd_memory_used_bytes > 0.9 * (trioetcd_memory_limit_bytes > 0)
+        or trioetcd_memory_charged_bytes > 0.9 * (trioetcd_memory_quota_bytes > 0)
       for: 10m
       labels:
         severity: warning
@@ -135,11 +143,12 @@ spec:
   - name: trioetcd-backup
     rules:
     - alert: TrioetcdBackupDown
-      expr: 'up{job="trioetcd-backup"} == 0
-
+      expr: |-
+        up{job="trioetcd-backup"} == 0
         or up == 0 and on (job, instance) last_over_time(trioetcd_backup_snapshot_failed[7d])
-
-        or on () absent(trioetcd_backup_snapshot_failed)'
+        or on (namespace) group by (namespace) (last_over_time(trioetcd_backup_snapshot_failed[1d]))
+          unless on (namespace) trioetcd_backup_snapshot_failed
+        or on () absent(trioetcd_backup_snapshot_failed)
       for: 5m
       labels:
         severity: critical
@@ -186,7 +195,11 @@ spec:
   - name: trioetcd-standby
     rules:
     - alert: TrioetcdReplicatorDown
-      expr: absent(trioetcd_replicator_resyncs_total) and on () count(trioetcd_standby_failed)
+      expr: |-
+        group by (namespace) (trioetcd_standby_failed) and on () absent(trioetcd_replicator_resyncs_total)
+        or group by (namespace) (trioetcd_standby_failed)
+          and on (namespace) last_over_time(trioetcd_replicator_resyncs_total[1d])
+          unless on (namespace) trioetcd_replicator_resyncs_total
       for: 5m
       labels:
         severity: warning
