@@ -19,7 +19,7 @@ import trio
 from bench import readers
 from bench.measure import BenchError
 from bench.readers import CLIENTS, RECIPES, Job
-from bench.tables import table
+from bench.tables import ratio_text, table
 from tests.harness.releases import extract_earlier_version
 from tests.harness.servers import REPOSITORY
 
@@ -79,8 +79,7 @@ def page(samples: dict[str, dict[str, list[dict[str, float]]]]) -> str:
     for name, versions in samples.items():
         first = next(iter(versions.values()))
         for version, runs in versions.items():
-            ratios = sorted(run["cpu_us"] / base["cpu_us"] for run, base in zip(runs, first, strict=True))
-            ratio = "" if runs is first else f"{statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
+            ratio = "" if runs is first else ratio_text(*([run["cpu_us"] for run in side] for side in (runs, first)))
             rate = f"{statistics.median(run['rate'] for run in runs):,.0f}" if "rate" in runs[0] else ""
             rows.append((name, version, f"{statistics.median(run['cpu_us'] for run in runs):,.1f}", ratio, rate))
     columns = ("line", "client version", "client CPU µs per item", "ratio to the first version", "calls/s")

@@ -121,7 +121,8 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--turns",
         type=int,
         default=3,
-        help="turns per measurement, also for `lists`, `shapes`, `commands`, `distance`, `flood-rates` (default: 3)",
+        help="turns per measurement, also for `lists`, `shapes`, `commands`, `libraries`, `distance` and `flood-rates` "
+        "(default: 3)",
     )
     add("--objects", type=int, default=20_000, help="number of objects (default: 20,000)")
     add("--fsync-ms", type=float, default=0.0, help="latency to add to every fsync; requires strace")
@@ -145,7 +146,7 @@ def _parser(benchmarks: Sequence[tuple[str, str]]) -> argparse.ArgumentParser:
         "--scale",
         type=float,
         default=1.0,
-        help="size factor for lists, shapes, commands, stress, sessions, distance, rewrite, "
+        help="size factor for lists, shapes, commands, libraries, stress, sessions, distance, rewrite, "
         "capacity, maintenance, burst, standby, "
         "restore and browse",
     )

@@ -21,6 +21,7 @@ from bench import (
 )
 from bench.distance import report as distance
 from bench.floods import report as floods
+from bench.libraries import report as libraries
 from bench.lists import report as lists
 from bench.options import Options
 from bench.shapes import report as shapes
@@ -49,6 +50,9 @@ BENCHMARKS = (
     Benchmark("distance", "round trips across regions, and a narrow link", distance.measure, distance.page),
     Benchmark("growth", "`workloads` at ten times the objects", workloads.measure_growth, workloads.page),
     Benchmark("clients", "the client library compared with other Python clients", clients.measure, clients.page),
+    Benchmark(
+        "libraries", "CPU time of calls and jobs, compared with aetcd, rq and arq", libraries.measure, libraries.page
+    ),
     Benchmark("commands", "`get` and restores, compared with etcdctl and etcdutl", commands.measure, commands.page),
     Benchmark("fixtures", "the pytest fixtures compared with three etcd processes", fixtures.measure, fixtures.page),
     Benchmark("virtual-time", "CPU time of advancing a virtual hour or day", virtual_time.measure, virtual_time.page),

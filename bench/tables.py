@@ -76,5 +76,11 @@ def _median(turns: list[Figures], figure: str) -> str:
     return number_text(statistics.median(turn[figure] for turn in turns))
 
 
+def ratio_text(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Format the median and the range of the ratios of paired turns."""
+    ratios = [value / other for value, other in zip(ours, theirs, strict=True)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
 def number_text(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"

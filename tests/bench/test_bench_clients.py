@@ -1,11 +1,15 @@
-"""The `clients` benchmark measures a client in a subprocess and adds it to the report."""
+"""The `clients` and `libraries` benchmarks measure a client and add it to their reports."""
 
 import os
+from contextlib import nullcontext
 
 import pytest
+import trio
 
-from bench import client_versions, clients, large_reads, recipes
+from bench import client_versions, clients, large_reads, readers, recipes
 from bench.callers import CLIENTS
+from bench.libraries import calls, jobs
+from bench.libraries import report as libraries
 from bench.measure import BenchError
 from tests.harness.servers import lone_member, running
 from trioetcd.testing.server import MemoryServer
@@ -65,3 +69,27 @@ async def test_the_client_benchmark_reports_what_large_reads_cost_the_server(tmp
     assert all(seconds > 0 for seconds in results.values())
     page = clients.page({"servers": {}, "reads": {}, "large_reads": {"etcd": results}})
     assert "| etcd | scan of 200 keys |" in " ".join(page.split())
+
+
+def test_the_library_benchmark_times_every_line_of_our_clients_and_queues() -> None:
+    steps = []
+    with MemoryServer() as server:
+        job = readers.Job(server.port, b"stored/", 3, 0)
+        job = job._replace(revision=trio.run(readers.store, job))
+        for name in ("asyncio", "blocking"):
+            figures = calls.CLIENTS[name][1](job)
+            assert [line for line, cpu in figures.items() if cpu > 0] == [*calls.SINGLE, "range", "watch", "mirror"]
+            jobs.QUEUES[name][1](server.port, 2, lambda step: nullcontext(steps.append(step)))
+    assert steps == ["put", "work"] * 2
+
+
+def test_the_library_report_pairs_the_turns_and_adds_the_cpu_time_of_client_and_server() -> None:
+    samples = {
+        "calls": {name: [{"get": 10.0}, {"get": 40.0}] for name in calls.CLIENTS} | {"aetcd": [{"get": 20.0}] * 2},
+        "jobs": {name: [{"client": 500.0, "server": 500.0}] for name in jobs.QUEUES},
+    }
+    samples["jobs"]["arq"] = [{"client": 150.0, "server": 100.0}]
+    page = " ".join(libraries.page(samples).split())
+    assert "| 20 | 25 | 1.25 (0.50 to 2.00) | 1.25 (0.50 to 2.00) | 1.00 (1.00 to 1.00) |" in page
+    assert "| arq | 4,000 | 150 | 100 |" in page
+    assert "| asyncio / arq | 0.25 (0.25 to 0.25) |" in page
