@@ -15,6 +15,7 @@ from trioetcd.client.operations.lease import Lease
 from trioetcd.client.operations.values import Value
 from trioetcd.client.operations.watch import Watch
 from trioetcd.client.recipes.locks.key_queue import KeyQueue, Ownership, Place
+from trioetcd.client.recipes.locks.statistics import LockStatistics
 
 
 class WatchOpener(Protocol):
@@ -154,6 +155,10 @@ class Election:
     async def leader(self) -> m.KeyValue | None:
         """Return the leader's key and proclaimed value, or None if there is no leader."""
         return await self._queue.first()
+
+    async def statistics(self) -> LockStatistics:
+        """Return the leader as the only holder, and the other candidates as waiters. Each `owner` is a value."""
+        return await self._queue.statistics(is_election=True)
 
     @needs_with
     @asynccontextmanager

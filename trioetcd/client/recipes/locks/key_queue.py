@@ -34,6 +34,7 @@ from trioetcd.client.operations.txn import create_revision_of, get_op, put_op
 from trioetcd.client.operations.values import Value
 from trioetcd.client.recipes import layouts
 from trioetcd.client.recipes.deletions import abandon_if_deleted, is_detached, read_key, revision_of, wait_deleted
+from trioetcd.client.recipes.locks.statistics import LockStatistics, statistics_of
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.failures import is_final, persist
 
@@ -217,6 +218,13 @@ class KeyQueue:
         while True:
             with suppress(Compacted):
                 return await self._read_candidates()
+
+    def mode_of(self, pair: m.KeyValue) -> layouts.Mode:  # noqa: ARG002 # only a read-write lock has modes
+        return ""
+
+    async def statistics(self, *, is_election: bool = False) -> LockStatistics:
+        keys = [(pair, self.mode_of(pair)) for pair in (await self.candidates()).kvs]
+        return statistics_of(self.name, keys, is_election=is_election)
 
     async def first(self) -> m.KeyValue | None:
         """Return the holder's key, or None if the queue is empty."""

@@ -82,6 +82,9 @@ class SharedKeyQueue(KeyQueue):
         """Return True if the key conflicts with ours. Only the prefix is checked: other clients use other suffixes."""
         return pair.lease != 0 and pair.key.startswith(self._candidates)
 
+    def mode_of(self, pair: m.KeyValue) -> layouts.Mode:
+        return "write" if pair.key.startswith(self._candidates[-1]) else "read"
+
     def _next_possible(self, key: bytes) -> bytes:
         return key + b"\0" if key.startswith(self._candidates) else self._candidates[-1]
 

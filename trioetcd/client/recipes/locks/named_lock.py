@@ -16,6 +16,7 @@ from trioetcd.client.recipes.locks.key_queue import KeyQueue
 from trioetcd.client.recipes.locks.lock import Lock
 from trioetcd.client.recipes.locks.lock_attempt import Attempt, Family, Turns
 from trioetcd.client.recipes.locks.lock_state import Acquisition, Acquisitions, LockState, Slots
+from trioetcd.client.recipes.locks.statistics import LockStatistics
 from trioetcd.client.statements import Ticket, paired_exit
 
 _CLOSED: Final = "this client is closed"
@@ -117,6 +118,16 @@ class NamedLock:
     async def locked(self) -> bool:
         """Ask the cluster whether any client holds the lock, or a semaphore is full. For this object, see `state`."""
         return len((await self._holders.candidates()).kvs) >= self._holders.limit
+
+    async def statistics(self) -> LockStatistics:
+        """Ask the cluster for the holders and waiters of all clients, as `trioetcd locks` shows them.
+
+            for holder in (await client.lock("locks/jobs").statistics()).holders:
+                print(holder.owner)
+
+        Both sides of a read-write lock report its readers and its writers.
+        """
+        return await self._holders.statistics()
 
     @property
     def state(self) -> LockState:
