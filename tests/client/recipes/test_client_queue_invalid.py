@@ -50,7 +50,7 @@ async def test_a_worker_waits_quietly_behind_an_invalid_item_and_keeps_its_count
 
 
 async def test_a_worker_forgets_the_oldest_invalid_item_beyond_its_limit(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trioetcd.client.recipes.queues.queue._SKIPPED_MAX", 2)
+    monkeypatch.setattr("trioetcd.client.recipes.queues.worker._SKIPPED_MAX", 2)
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:
         for item in "abc":
             await client.queue("q").put(item)

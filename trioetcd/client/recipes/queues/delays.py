@@ -1,14 +1,10 @@
-"""The delayed items of a queue, and the clock that they are judged by.
+"""The clock by which delayed items are judged: the wall clock, in Unix microseconds.
 
-    app/jobs/~later/<due>-<unique>-<attempts>     a delayed item of the queue `app/jobs`
-
-`due` is in Unix microseconds, so the items that are due form one range, and consumers take them where they are. The
-last part counts the deliveries before the delay. The key has no lease and depends on no other key, so whatever copies
-or deletes the queue's prefix treats it correctly.
+The items that are due form one range of keys, so consumers take them where they are, and nothing has to move them.
+Under a `MockClock`, the clock is Trio's.
 """
 
 import math
-import re
 import time
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -16,10 +12,9 @@ from typing import Final
 
 import trio
 
+from trioetcd.client.recipes.layouts import Delay
 from trioetcd.client.transport.stalls import has_mock_clock
 
-LATER: Final = b"~later/"
-NAME: Final = re.compile(rb"(?P<due>[0-9]{17})-(?P<unique>[0-9a-f]+)-(?P<attempts>[0-9]{1,18})")
 SKIPPED_SECONDS: Final[dict[object, float]] = {}
 """How far each open `MemoryServer` has been advanced. Delays in this process follow the one that is furthest ahead."""
 _SECONDS_MAX: Final = 9_000_000_000
@@ -28,7 +23,6 @@ _NAP_SECONDS: Final = (0.001, 1.0)
 
 
 def now() -> int:
-    """Return the present, in the unit of `due`."""
     return int(((trio.current_time() if has_mock_clock() else time.time()) + _skipped()) * _MICROSECONDS)
 
 
@@ -50,7 +44,7 @@ def seconds_of(delay: float | timedelta) -> float:
 
 
 def due_after(seconds: float) -> int:
-    return now() + math.ceil(seconds * _MICROSECONDS) + 1  # `now` rounds down
+    return now() + (math.ceil(seconds * _MICROSECONDS) + 1 if seconds else 0)  # `now` rounds down
 
 
 def due_for(delay: float | timedelta, at: datetime | None) -> int | None:
@@ -65,23 +59,13 @@ def due_for(delay: float | timedelta, at: datetime | None) -> int | None:
     return due if seconds_of((due - now()) / _MICROSECONDS) else None
 
 
-def new_name(due: int, attempts: int, number: int, source: Random) -> bytes:
-    """Items that are due together are ordered by their producers' clocks, and then by a producer's `number`."""
-    return b"%017d-%014x%04x%010x-%d" % (due, now(), number % 16**4, source.getrandbits(40), attempts)
-
-
-def due_of(name: bytes) -> int:
-    """An item that was never delayed is due at 0."""
-    return int(delayed["due"]) if (delayed := NAME.fullmatch(name)) else 0
+def new_delay(due: int, attempts: int, number: int, source: Random) -> Delay:
+    """Return a new ID. Items that are due together are ordered by their producers' clocks, and then by `number`."""
+    return Delay(due, b"%014x%04x%010x" % (now(), number % 16**4, source.getrandbits(40)), attempts)
 
 
 def as_datetime(due: int) -> datetime:
     return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=due - _lead())
-
-
-def boundary(folder: bytes, at: int) -> bytes:
-    """Return the key that follows the items of a folder that are due by this time."""
-    return b"%s%017d" % (folder, at + 1)
 
 
 def nap_seconds(due: float) -> float:

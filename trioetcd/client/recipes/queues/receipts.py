@@ -104,7 +104,7 @@ class Removal:
 
 
 class Receipts:
-    """Deletes the receipt keys of one client in the background. Queues are identified by their full prefixes."""
+    """Deletes the receipt keys of one client in the background. Queues are identified by their full names."""
 
     def __init__(self) -> None:
         self._is_due: dict[bytes, bool] = {}  # the queues that have a task

@@ -20,7 +20,7 @@ type Write = Callable[[bytes, bytes], Awaitable[object]]
 
 
 class Returns:
-    """The items of one client that are on their way back. Queues are identified by their full prefixes."""
+    """The items of one client that are on their way back. Queues are identified by their full names."""
 
     def __init__(self) -> None:
         self.count = 0

@@ -1,0 +1,182 @@
+"""Takes an item in competition with other consumers.
+
+Consumers that all took the oldest item would collide, and all but one would have to try again. So after a collision, a
+consumer picks a random position within a window, which grows with each collision and shrinks with each success. A
+position beyond the end of the queue becomes a short delay, so that idle consumers do not all race for each new item.
+Within one client, idle consumers do not race at all: one watches until it has an item, and the others wait for it.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from queue import Empty
+from typing import Final
+
+import trio
+
+from trioetcd.api import messages as m
+from trioetcd.client.errors import EtcdError
+from trioetcd.client.operations.txn import delete_op, get_op, lease_of, mod_revision_of
+from trioetcd.client.recipes import layouts
+from trioetcd.client.recipes.layouts import QueueKeys
+from trioetcd.client.recipes.queues.arrivals import Arrivals
+from trioetcd.client.recipes.queues.backlog import Backlog, Listing
+from trioetcd.client.recipes.queues.context import QueueContext
+from trioetcd.client.recipes.queues.producer import restore
+from trioetcd.client.recipes.queues.receipts import Removal
+from trioetcd.client.recipes.queues.shutdown import Shutdown
+from trioetcd.client.transport.failures import is_final, persist
+
+_DELAY_SECONDS_MAX: Final = 0.5
+_MIGRATION_RETRY_SECONDS: Final = 10.0
+"""A full cluster refuses the migration, and no event reports that it has space again."""
+
+type Attempt = Callable[[m.KeyValue], Awaitable[m.TxnResponse]]
+"""Tries to take an item with a transaction that compares `is_unclaimed`. Both of its branches read the item first."""
+
+
+def is_unclaimed(keys: QueueKeys, item: m.KeyValue) -> list[m.Compare]:
+    """Return the comparisons that hold if an item is unchanged, and no worker has it."""
+    unleased = [item.key, *keys.all_claims(layouts.id_of(item.key))]
+    return [mod_revision_of(item.key) == item.mod_revision, *(lease_of(key) == 0 for key in unleased)]
+
+
+def deletions(keys: QueueKeys, item: m.KeyValue) -> list[m.RequestOp]:
+    """Return the operations that delete an item with its counters and claims."""
+    item_id = layouts.id_of(item.key)
+    return [*map(delete_op, (item.key, *keys.all_counters(item_id), *keys.all_claims(item_id)))]
+
+
+def first_pair(response: m.TxnResponse) -> m.KeyValue:
+    """Return the item that an `Attempt` has taken."""
+    return response.responses[0].response_range.kvs[0]
+
+
+class Consumer:
+    """One call's search for an item."""
+
+    def __init__(
+        self,
+        queue: QueueContext,
+        shutdown: Shutdown,
+        deadline: float,
+        is_skipped: Callable[[m.KeyValue], bool] | None = None,
+        group: object = None,
+    ) -> None:
+        """`is_skipped` selects items to pass over. Consumers with the same `group` must skip the same items."""
+        self._queue, self._name = queue, queue.keys.name
+        self._shutdown = shutdown
+        self._deadline = deadline
+        self._backlog = Backlog(queue, is_skipped)
+        self._arrivals = Arrivals(queue)
+        self._group = queue.channel, self._name, group  # a view of one endpoint may be cut off while others are not
+        self._watch_lock: trio.Semaphore | None = None  # while it is held
+
+    async def take(self, attempt: Attempt) -> m.TxnResponse:
+        """Call `attempt` for unclaimed items until it succeeds. Raises Empty after the deadline.
+
+        Neither the deadline nor a shutdown cancels `attempt`, because an item that it has removed could fail to return.
+        """
+        try:
+            with self._queue.explaining_permissions():
+                return await self._take(attempt)
+        finally:
+            self._arrivals.close()
+            if self._watch_lock is not None:
+                self._watch_lock.release()
+
+    async def _take(self, attempt: Attempt) -> m.TxnResponse:
+        state = self._queue.state
+        while True:
+            returned = state.returns.count
+            with self._shutdown.interrupting(), self._queue.expecting_responses(self._deadline):
+                item, window = await self._choose()
+            await state.returns.wait(self._name)
+            if state.returns.count != returned:
+                continue
+            if item is None:
+                raise Empty(f"the queue {self._name!r} has no unclaimed item")
+            response = await attempt(item)
+            if response.succeeded:
+                state.contention.succeeded(self._name)
+                return response
+            if any(pair.lease for pair in response.responses[0].response_range.kvs):
+                self._backlog.ignored.add(item.key)
+            else:
+                state.contention.collided(self._name, window)
+
+    async def _choose(self) -> tuple[m.KeyValue | None, int]:
+        """Wait for an unclaimed item. Return it with the window from which it was chosen.
+
+        The item is None after the deadline. Only a read decides that, because a watch is silent during an outage too.
+        """
+        contention, random = self._queue.state.contention, self._queue.random
+        position = random.randrange(window := contention.window(self._name))
+        started_at = trio.current_time()
+        listing = await self._backlog.read(position + 1)
+        # Each earlier position gets the time of two requests to take its item.
+        slot_seconds = min(2 * (trio.current_time() - started_at), _DELAY_SECONDS_MAX / window)
+        if 0 < len(listing.items) <= position:
+            await trio.sleep((position + 1 - len(listing.items)) * slot_seconds)
+            listing = await self._backlog.read(position + 1)
+        while not listing.items:
+            for key in listing.orphans:
+                await self._queue.calls.txn(
+                    compare=[mod_revision_of(key) <= listing.revision], success=[delete_op(key)]
+                )
+            if trio.current_time() >= self._deadline:
+                return None, window
+            was_woken = await self._wait(listing, position * slot_seconds)
+            listing = await self._backlog.read(position + 1)
+            if was_woken and not listing.items:  # another consumer was faster, which costs as much as a collision
+                contention.collided(self._name, window)
+                position = random.randrange(window := contention.window(self._name))
+                slot_seconds = min(slot_seconds, _DELAY_SECONDS_MAX / window)
+        return listing.items[position % len(listing.items)], window
+
+    async def _wait(self, listing: Listing, delay_seconds: float) -> bool:
+        """Wait until the queue should be read again. Return True if that is because an item seems available."""
+        retry_at = trio.current_time() + _MIGRATION_RETRY_SECONDS if listing.unmigrated else math.inf
+        with trio.move_on_at(min(self._deadline, retry_at)):
+            if self._watch_lock is None:
+                lock = self._queue.state.watch_locks.setdefault(self._group, trio.Semaphore(1))
+                was_held = not lock.value
+                await lock.acquire()
+                self._watch_lock = lock
+                if was_held:
+                    return False  # a watch from the old listing would replay all events since then
+            return await self._arrivals.wait(listing, delay_seconds=delay_seconds)
+        return False
+
+
+async def remove(queue: QueueContext, settled: trio.Event | None, item: m.KeyValue) -> m.TxnResponse:
+    """Try to remove an item for `get`. `Queue.take` explains `settled`."""
+    calls, keys, tasks = queue.calls, queue.keys, queue.channel.tasks
+
+    async def send(more: Sequence[m.RequestOp]) -> m.TxnResponse:
+        read = get_op(item.key)
+        return await calls.txn(
+            compare=is_unclaimed(keys, item), success=[read, *deletions(keys, item), *more], failure=[read]
+        )
+
+    def discard_receipt() -> None:
+        delete = partial(persist, partial(calls.delete, keys.receipt), queue.random, repeatable=True)
+        queue.state.receipts.discard(keys.name, tasks, delete)
+
+    async def run() -> m.TxnResponse:
+        removal = Removal(
+            calls, queue.random, send, item=item, receipt=keys.receipt, retry_deadline=queue.channel.retry_deadline
+        )
+        try:
+            response = await removal.run()
+        except EtcdError as error:
+            if not is_final(error):
+                discard_receipt()
+            raise
+        if response.succeeded:
+            discard_receipt()
+            if settled is not None:
+                tasks.start_cleanup(settled.wait)
+        return response
+
+    return await queue.state.returns.remove(keys.name, tasks, run, partial(restore, queue))
