@@ -16,6 +16,7 @@ from tests.manual.page import Page
 from tests.process.client import ALL_KEYS, text
 from tests.process.writer import Writer
 from tests.third_party.kubernetes_load import LIFECYCLE, WRITERS, Load
+from tests.tools.standby.deployment import create_members
 from trioetcd.client import blocking
 from trioetcd.testing.server import MemoryServer
 
@@ -145,3 +146,30 @@ def test_the_documented_commands_copy_keys_between_clusters(page: Page) -> None:
         source.put("a", "c")
         page.run(f'etcdctl() {{ trioetcd "$@"; }}\n{dump}')
         assert target.get_value("a") == b"c"
+
+
+def fencing_token(member: Server) -> int:
+    with blocking.connect(member.client_url) as client, client.lock("job") as lock:
+        return lock.revision
+
+
+def test_fencing_tokens_start_again_after_a_copy_unless_the_revision_is_raised(page: Page) -> None:
+    (old,), (new,), (restored,) = (
+        cluster_of(kind, page.folder / name, count=1)
+        for kind, name in (("newest-etcd", "old"), ("trioetcd", "new"), ("trioetcd", "restored"))
+    )
+    page.environment.update(OLD=old.client_url, NEW=new.client_url)
+    with running(old, new):
+        highest = max(fencing_token(old) for _ in range(10))
+        with blocking.connect(old.client_url) as client:
+            page.environment["REVISION"] = str(client.put("key", "x").header.revision)
+        page.run(page.blocks("Copying keys")[0])
+        assert fencing_token(new) < highest
+        page.run(
+            'trioetcd snapshot save new.snap --endpoints "$NEW"; trioetcd snapshot save old.snap --endpoints "$OLD"'
+        )
+    create_members(page, page.blocks("Fencing tokens")[0], [new], "restored")
+    page.run(f"trioetcd restore old.snap --data-dir {restored.data_dir}")
+    with running(new, restored):
+        assert keys(new) == keys(restored) == {"key"}
+        assert min(fencing_token(new), fencing_token(restored)) > highest

@@ -10,6 +10,8 @@ from tests.harness.servers import Server
 from tests.manual.page import Page
 from tests.process.client import WRITER_SECONDS_MAX, Refused, call, everything, put
 from tests.process.writer import Writer
+from trioetcd.client import LeaseLost, PermissionDenied
+from trioetcd.client.blocking import connect
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -155,3 +157,23 @@ def test_a_database_over_quota_accepts_writes_after_the_documented_recovery(page
     page.run(way_back)
     assert int(everything(first)[1]["history"][0]) == last
     put(first, "history", "more")
+
+
+def test_a_program_is_read_only_during_maintenance(page: Page, first: Server) -> None:
+    page.start(alone(page))
+    page.wait_serving(alone(page))
+    page.run("".join(page.blocks("Turning on authentication", of="SECURITY.md")))
+    page.environment["ETCDCTL_USER"] = "root:choose-one"
+    (pause,) = page.blocks("Stopping writes for maintenance")
+    with connect(first.client_url, credentials=("web", "choose-another")) as app, app.watch("app/key") as watch:
+        with pytest.raises(LeaseLost), app.lock("app/lock", ttl=5) as lock:  # noqa: PT012 # leaving the block raises
+            page.run(pause)
+            assert lock.lease.lost.wait(60)
+        page.wait_for(lambda: not app.get("app/lock/", prefix=True), "the lock's lease to expire")
+        for write in (lambda: app.put("app/key", "x"), lambda: app.delete("app/key")):
+            with pytest.raises(PermissionDenied):
+                write()
+        page.run("trioetcd put app/key repaired")
+        assert next(watch).value == app.get_value("app/key") == b"repaired"
+        page.run(pause.replace(" read ", " readwrite "))
+        app.put("app/key", "x")
