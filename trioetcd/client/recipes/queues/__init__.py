@@ -8,7 +8,12 @@
     worker       the block of `work` and `claim`: claims an item, and applies the block's outcome
     backlog      reads the oldest unclaimed items
     arrivals     waits for an item
-    counting     counts the waiting items
+    inventory    reads the keys of all items and claims, for the next five modules
+    discovery    finds the queues in a range of keys
+    statistics   counts the items
+    listing      lists the items with their values and states
+    removal      deletes one item, or all of them
+    moving       moves all items to another queue
     delays       the clock of the delayed items
     old_delays   migrates the delayed items of 4.0.0
     receipts     keeps `get` from losing an item with a response

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.client.operations.keys import Text, to_bytes
 from trioetcd.client.operations.txn import txn_request
-from trioetcd.client.operations.values import ValueType, decode_value
+from trioetcd.client.operations.values import Value, ValueType, decode_value, encode_value
 from trioetcd.client.recipes.queues import delays
 
 
@@ -21,6 +21,7 @@ class Retry(NamedTuple):
 
 class SetAside(NamedTuple):
     queue: bytes
+    value: bytes
 
 
 type Outcome = Finish | Retry | SetAside
@@ -52,10 +53,16 @@ class Claim[V = bytes]:
         """The value that was put. Raises InvalidValue if it does not decode; the item can still be set aside."""
         return decode_value(self._pair, self._value_type)
 
-    def set_aside(self, queue: Text) -> None:
-        """When the block succeeds, move the item to the named queue atomically, instead of deleting it."""
+    def set_aside(self, queue: Text, *, value: Value | None = None) -> None:
+        """When the block succeeds, move the item to the named queue atomically, instead of deleting it.
+
+        Args:
+            queue: The name of the other queue.
+            value: Store this instead of the item's value, such as a copy that includes the error. `Queue.move_all`
+                returns it unchanged, so the workers must be able to decode it.
+        """
         self._check_open()
-        self._outcome = SetAside(to_bytes(queue))
+        self._outcome = SetAside(to_bytes(queue), self._pair.value if value is None else encode_value(value))
 
     def retry_after(self, seconds: float | timedelta) -> None:
         """When the block succeeds, keep the item and its count of attempts, and delay it as `Queue.put` does.

@@ -104,10 +104,12 @@ class QueueContext:
         return expecting_responses(self.channel, max(deadline, trio.current_time()), f"the queue {self.keys.name!r}")
 
     @contextmanager
-    def explaining_permissions(self) -> Iterator[None]:
+    def explaining_permissions(self, destination: QueueKeys | None = None) -> Iterator[None]:
         try:
             yield
         except PermissionDenied as error:
             prefixes = " and ".join(map(repr, (self.keys.items, *self.keys.claim_prefixes)))
             error.add_note(f"this queue reads and writes the prefixes {prefixes}")
+            if destination is not None:
+                error.add_note(f"the move also reads and writes the prefix {destination.items!r}")
             raise

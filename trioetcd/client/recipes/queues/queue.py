@@ -12,15 +12,20 @@ from trioetcd.api import messages as m
 from trioetcd.client.misuse import needs_with
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.keys import Text, to_bytes
+from trioetcd.client.operations.scan import Scan
 from trioetcd.client.operations.txn import put_op, txn_request
 from trioetcd.client.operations.values import ValueType, check_value_type, decode_value, encode_value
+from trioetcd.client.recipes.deletions import revision_of
 from trioetcd.client.recipes.queues import delays
 from trioetcd.client.recipes.queues.claim import Claim
 from trioetcd.client.recipes.queues.consumer import Consumer, first_pair, remove
 from trioetcd.client.recipes.queues.context import QueueContext, QueueState
-from trioetcd.client.recipes.queues.counting import count_waiting
+from trioetcd.client.recipes.queues.listing import ItemScan, QueueItem
+from trioetcd.client.recipes.queues.moving import Move
 from trioetcd.client.recipes.queues.producer import append, new_delayed_key, restore
+from trioetcd.client.recipes.queues.removal import Clearing, remove_item
 from trioetcd.client.recipes.queues.shutdown import Shutdown
+from trioetcd.client.recipes.queues.statistics import QueueStatistics, read_statistics
 from trioetcd.client.recipes.queues.worker import Worker
 from trioetcd.client.recipes.timeouts import deadline_after
 
@@ -96,13 +101,70 @@ class Queue[V = bytes]:
         return (await queue.calls.txn(compare=others.compare, success=[*others.success, write])).succeeded
 
     async def qsize(self) -> int:
-        """Return the number of items that wait for a consumer, which excludes claimed ones and those not yet due.
+        """Return the number of items that wait for a consumer, which excludes claimed ones and those not yet due."""
+        with self._queue.explaining_permissions():
+            return (await read_statistics(self._queue.calls, self._queue.keys, with_next_due=False)).waiting
 
-        Another key under the queue's name may be counted if it starts with as many zeros as the items' IDs. Those start
-        with at least seven until revision 1,000,000,000.
+    async def statistics(self) -> QueueStatistics:
+        """Count the waiting, delayed and claimed items, and name their workers. This writes nothing.
+
+        The server counts a long queue, so its length does not affect what is transferred. Another key under the queue's
+        name can then be counted too, but only if it begins like the IDs of the items around it.
         """
         with self._queue.explaining_permissions():
-            return await count_waiting(self._queue.calls, self._queue.keys)
+            return await read_statistics(self._queue.calls, self._queue.keys)
+
+    def items(self, *, page_size: int = 50) -> Scan[QueueItem[V]]:
+        """Iterate over the items without taking them, reading them in pages at a single revision.
+
+        ```python
+        async for item in queue.items():
+            print(item.state, item.attempts, item.value)
+        ```
+
+        The claimed items come first, with the oldest claim first. The waiting ones follow in the order of delivery, and
+        then the delayed ones. Raises Compacted if that revision is compacted during the iteration.
+
+        Args:
+            page_size: The number of items to read with each request. Lower it if the values are large.
+        """
+        return ItemScan(self._queue, self._value_type, page_size)
+
+    async def remove(self, item: QueueItem[V]) -> bool:
+        """Delete an item from `items`. Return False if a worker has it, or if it is gone or has been retried since.
+
+        After Unavailable or DeadlineExceeded, the item may have been deleted. The call is safe to repeat.
+        """
+        if not isinstance(item, QueueItem):
+            raise TypeError(f"expected an item from this queue's items(), not {item!r:.60}")
+        with self._queue.explaining_permissions():
+            return await remove_item(self._queue.calls, self._queue.keys, item._pair, item.attempts)  # noqa: SLF001 # the queue's own item
+
+    async def clear(self) -> int:
+        """Delete the waiting and delayed items, and return their number. Claimed items stay with their workers.
+
+        Nested queues and other keys under the queue's name stay too, and so may items that are put during the call. It
+        reads every item's key, and usually deletes 100,000 items in one transaction. It works on a full cluster, and
+        is safe to repeat after an error.
+        """
+        calls, keys = self._queue.calls, self._queue.keys
+        with self._queue.explaining_permissions():
+            return await Clearing(calls, keys, revision_of(await calls.get(keys.items, count_only=True))).run()
+
+    async def move_all(self, queue: Text) -> int:
+        """Append the waiting and delayed items to the named queue in their order, and return their number.
+
+        ```python
+        await client.queue("failed/mails").move_all("mails")
+        ```
+
+        The items keep their remaining delays, and their attempts start again. Claimed items stay, and so do items that
+        are put during the call. Each item moves atomically, so the call is safe to repeat after an error. It needs
+        permission to read and write both queues.
+        """
+        destination = self._queue.keys_of(to_bytes(queue))
+        with self._queue.explaining_permissions(destination):
+            return await Move(self._queue, destination).run()
 
     async def get(self, block: bool = True, timeout: float | None = None) -> V:  # noqa: FBT001, FBT002 # as in `queue`
         """Remove and return the next item, waiting if the queue is empty.

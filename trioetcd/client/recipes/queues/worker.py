@@ -130,10 +130,8 @@ class Worker[V]:
                 writes += queue.absolute(m.TxnRequest(success=[*operations])).success
                 finish = partial(queue.calls.txn, compare=is_ours, success=writes)
                 return (await send(finish, repeatable=False)).succeeded
-            case SetAside(name):
-                move = partial(
-                    append_to_any, queue, queue.keys_of(name), item.value, is_ours, writes, revision=revision
-                )
+            case SetAside(name, value):
+                move = partial(append_to_any, queue, queue.keys_of(name), value, is_ours, writes, revision=revision)
                 return (await send(move, repeatable=False)).succeeded
             case Retry(seconds):
                 # This one is repeated in doubt too, because the item could otherwise return without its delay.
