@@ -93,7 +93,7 @@ class Backlog:
 
         async def read_oldest(request: m.RangeRequest, found: m.RangeResponse, end: bytes) -> list[m.KeyValue]:
             while True:
-                found.kvs = [*filter(is_available, found.kvs)]
+                found.kvs = [*islice(filter(is_available, found.kvs), count)]
                 if len(found.kvs) >= count or not (found.more or request.range_end != end):
                     if found.kvs and found.count > 2 * _COUNTED_MAX and request is own:
                         self._lower_horizon(found, revision)

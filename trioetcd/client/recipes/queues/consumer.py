@@ -71,6 +71,7 @@ class Consumer:
         self._arrivals = Arrivals(queue)
         self._group = queue.channel, self._name, group  # a view of one endpoint may be cut off while others are not
         self._watch_lock: trio.Semaphore | None = None  # while it is held
+        self._window, self._position, self._read_seconds = 1, 0, 0.0
 
     async def take(self, attempt: Attempt) -> m.TxnResponse:
         """Call `attempt` for unclaimed items until it succeeds. Raises Empty after the deadline.
@@ -86,16 +87,18 @@ class Consumer:
                 self._watch_lock.release()
 
     async def _take(self, attempt: Attempt) -> m.TxnResponse:
-        state = self._queue.state
+        state, emptied = self._queue.state, None
         while True:
             returned = state.returns.count
             with self._shutdown.interrupting(), self._queue.expecting_responses(self._deadline):
-                item, window = await self._choose()
+                listing = await self._search(emptied)
+            emptied = None
             await state.returns.wait(self._name)
             if state.returns.count != returned:
                 continue
-            if item is None:
+            if not listing.items:
                 raise Empty(f"the queue {self._name!r} has no unclaimed item")
+            item = listing.items[self._position % len(listing.items)]
             response = await attempt(item)
             if response.succeeded:
                 state.contention.succeeded(self._name)
@@ -103,38 +106,49 @@ class Consumer:
             if any(pair.lease for pair in response.responses[0].response_range.kvs):
                 self._backlog.ignored.add(item.key)
             else:
-                state.contention.collided(self._name, window)
+                state.contention.collided(self._name, self._window)
+            if len(listing.items) == 1 and trio.current_time() < self._deadline:
+                emptied = listing._replace(items=[])
 
-    async def _choose(self) -> tuple[m.KeyValue | None, int]:
-        """Wait for an unclaimed item. Return it with the window from which it was chosen.
+    async def _search(self, emptied: Listing | None) -> Listing:
+        """Pick a position, and wait for an unclaimed item. After losing the only item, pass `emptied` to save a read.
 
-        The item is None after the deadline. Only a read decides that, because a watch is silent during an outage too.
+        The result is empty after the deadline. Only a read decides that, because an outage silences a watch too.
         """
-        contention, random = self._queue.state.contention, self._queue.random
-        position = random.randrange(window := contention.window(self._name))
-        started_at = trio.current_time()
-        listing = await self._backlog.read(position + 1)
-        # Each earlier position gets the time of two requests to take its item.
-        slot_seconds = min(2 * (trio.current_time() - started_at), _DELAY_SECONDS_MAX / window)
-        if 0 < len(listing.items) <= position:
-            await trio.sleep((position + 1 - len(listing.items)) * slot_seconds)
-            listing = await self._backlog.read(position + 1)
+        self._pick_position()
+        listing = emptied or await self._read()
+        if 0 < len(listing.items) <= self._position:
+            await trio.sleep(self._delay_seconds(self._position + 1 - len(listing.items)))
+            listing = await self._read()
         while not listing.items:
             for key in listing.orphans:
-                await self._queue.calls.txn(
-                    compare=[mod_revision_of(key) <= listing.revision], success=[delete_op(key)]
-                )
+                is_unchanged = mod_revision_of(key) <= listing.revision
+                await self._queue.calls.txn(compare=[is_unchanged], success=[delete_op(key)])
             if trio.current_time() >= self._deadline:
-                return None, window
-            was_woken = await self._wait(listing, position * slot_seconds)
-            listing = await self._backlog.read(position + 1)
+                break
+            was_woken = await self._wait(listing)
+            listing = await self._read()
             if was_woken and not listing.items:  # another consumer was faster, which costs as much as a collision
-                contention.collided(self._name, window)
-                position = random.randrange(window := contention.window(self._name))
-                slot_seconds = min(slot_seconds, _DELAY_SECONDS_MAX / window)
-        return listing.items[position % len(listing.items)], window
+                self._queue.state.contention.collided(self._name, self._window)
+                self._pick_position()
+        return listing
 
-    async def _wait(self, listing: Listing, delay_seconds: float) -> bool:
+    def _pick_position(self) -> None:
+        self._window = self._queue.state.contention.window(self._name)
+        self._position = self._queue.random.randrange(self._window)
+
+    def _delay_seconds(self, positions: int) -> float:
+        """Give each earlier position the time of two requests to take its item."""
+        return positions * min(2 * self._read_seconds, _DELAY_SECONDS_MAX / self._window)
+
+    async def _read(self) -> Listing:
+        """Read up to the position, and at least two items, so that a single one is known to be the only one."""
+        started_at = trio.current_time()
+        listing = await self._backlog.read(max(self._position + 1, 2))
+        self._read_seconds = trio.current_time() - started_at
+        return listing
+
+    async def _wait(self, listing: Listing) -> bool:
         """Wait until the queue should be read again. Return True if that is because an item seems available."""
         retry_at = trio.current_time() + _MIGRATION_RETRY_SECONDS if listing.unmigrated else math.inf
         with trio.move_on_at(min(self._deadline, retry_at)):
@@ -145,7 +159,7 @@ class Consumer:
                 self._watch_lock = lock
                 if was_held:
                     return False  # a watch from the old listing would replay all events since then
-            return await self._arrivals.wait(listing, delay_seconds=delay_seconds)
+            return await self._arrivals.wait(listing, delay_seconds=self._delay_seconds(self._position))
         return False
 
 
