@@ -79,7 +79,7 @@ def test_a_watcher_resumes_if_the_budget_was_freed_while_its_queue_was_full():
     stream.create(watch(key=b"k"))
     world.do(put(b"k", bytes(SHARE_BYTES)))
     world.do(put(b"k"))
-    assert (world.hub.unsynced_count, listener.wakes) == (1, 0)
+    assert (world.hub.status().unsynced, listener.wakes) == (1, 0)
     stalled.close()
     drain(stream)
     assert listener.wakes

@@ -15,7 +15,7 @@ from trioetcd.node.leases.lessor import _BUCKET_SECONDS, _SPREAD_RATE, RETRY_SEC
 from trioetcd.raft.progress import ProgressState
 from trioetcd.storage.machine import StateMachine
 from trioetcd.storage.mvcc.watch_hub import WatchHub
-from trioetcd.storage.mvcc.watcher import Watcher
+from trioetcd.storage.mvcc.watcher import Watcher, WatcherSet
 
 _POLL_SECONDS = 0.3
 _STEP_DOWN_SECONDS = 3.0  # a leader checks its quorum once per election timeout
@@ -187,9 +187,19 @@ class BackgroundChecks:
     def _watch_jobs(self, member: ThreadedMember) -> Iterator[_Job]:
         """A lagging watcher with space in its queue must be served. Clients would hide this bug by reconnecting."""
         hub = member.parts.machine.watch_hub
-        if positions := _ready_positions(hub):
-            yield "a lagging watcher", _POLL_SECONDS / 2, lambda: _ready_positions(hub) != positions
+        if positions := self._ready_positions(hub):
+            yield "a lagging watcher", _POLL_SECONDS / 2, lambda: self._ready_positions(hub) != positions
 
+    def _ready_positions(self, hub: WatchHub) -> dict[Watcher, int]:
+        return {
+            watcher: watcher.next_revision
+            for watcher in hub._unsynced
+            if watcher.stream.has_capacity
+            and not (hub._is_compacted(watcher) or watcher in hub._replaying)
+            and (watcher.next_revision <= hub.store.written_revision or not self._awaits_deletion(watcher))
+        }
 
-def _ready_positions(hub: WatchHub) -> dict[Watcher, int]:
-    return {watcher: watcher.next_revision for watcher in filter(hub._is_ready, hub._unsynced)}
+    def _awaits_deletion(self, watcher: Watcher) -> bool:
+        """Return whether the watcher's next revision deletes one of its keys."""
+        changes = (event.kv for event in self._model.events if event.kv.mod_revision == watcher.next_revision)
+        return any(not kv.version and WatcherSet([watcher]).of(kv.key) for kv in changes)

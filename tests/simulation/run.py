@@ -21,6 +21,7 @@ from tests.simulation.direct import DirectPeers
 from tests.simulation.disaster_recovery import check_first_start, check_restore
 from tests.simulation.final_state import check_at_rest
 from tests.simulation.health import Health, compaction_seconds
+from tests.simulation.latecomers import Latecomers
 from tests.simulation.member import ThreadedMember
 from tests.simulation.model import GUEST, Model
 from tests.simulation.monitor import Monitor
@@ -207,6 +208,7 @@ class _Simulation:
         watchers = [] if world.is_storm else watchers  # direct links have no streams
         async with trio.open_nursery() as watching:
             watching.start_soon(self._background.run)
+            watching.start_soon(Latecomers(cluster, self._model, self.monitor, Random(f"{world.seed} latecomers")).run)
             for watcher in watchers:
                 watching.start_soon(partial(watcher.run_resuming, urls) if watcher is watchers[0] else watcher.run)
             if not world.is_storm:
@@ -291,9 +293,6 @@ class _Simulation:
             await self._check_timely_expiry()
         await self._check_auto_compaction()
         if self._world.focus == "locks" or self._random.random() < 0.25:
-            # A waiter whose watch lags must wait for a large deletion, which has a deadline of its own.
-            while any(member.parts.machine.is_behind for member in cluster.members):  # noqa: ASYNC110
-                await trio.sleep(0.1)
             await self._workload.locks.check_handover(cluster, self._health.bound_seconds)
         await cluster.wait_for(
             lambda: all(map(Watcher.is_caught_up, watchers)), "every watcher to catch up", timeout_seconds=15

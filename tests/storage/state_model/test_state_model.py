@@ -12,6 +12,7 @@ from tests.storage.state_model.scenario import LIMITS, run_seed
 def test_the_state_machine_matches_its_model():
     reached = sum(map(run_seed, range(20)), Counter())
     states = ("pending deletion", "sliced response", "watch events", "watcher compacted", "restart", "install")
+    states += ("watcher awaits a deletion", "watcher passed a deletion")
     assert [state for state in states if not reached[state]] == []
 
 

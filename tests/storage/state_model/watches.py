@@ -132,12 +132,16 @@ class WatchClient:
             assert was_canceling, f"a watch was wrongly canceled: {watch}: {delivery}"
 
     def _take_until(self, watch: _Watch, revision: int) -> list[m.Event]:
+        due = self._due(watch, revision)
+        watch.next_revision = max(watch.next_revision, revision + 1)
+        return due
+
+    def _due(self, watch: _Watch, revision: int) -> list[m.Event]:
         events = self._model.events
         start, end = (
             bisect_left(events, bound, key=lambda event: event.kv.mod_revision)
             for bound in (watch.next_revision, revision + 1)
         )
-        watch.next_revision = max(watch.next_revision, revision + 1)
         return [event for event in events[start:end] if watch.record.wants(event)]
 
     def _check_events(self, watch: _Watch, delivery: WatchDelivery) -> None:
@@ -163,6 +167,19 @@ class WatchClient:
             assert part.events[-1].mod_revision <= part.revision < following.events[0].mod_revision, (
                 "a response was split within a revision, or its header covers later events"
             )
+
+    def check_waits_only_for(self, deletions: set[int]) -> None:
+        """Check that each watch has all its events, up to the first of these revisions that deletes one of its keys."""
+        for watch in self._watches.values():
+            if due := self._due(watch, self._machine.store.revision):
+                revision = due[0].kv.mod_revision
+                kinds = {event.type for event in due if event.kv.mod_revision == revision}
+                assert revision in deletions and m.EventType.DELETE in kinds, (  # noqa: PT018
+                    f"a watcher lacks an event that no large deletion delays: {watch}: {due[0]}"
+                )
+                self._reached["watcher awaits a deletion"] += 1
+            elif watch.record.first_revision <= min(deletions) <= watch.record.created_revision:
+                self._reached["watcher passed a deletion"] += 1
 
     def check_caught_up(self) -> None:
         """Call this once all work is done, after a write."""

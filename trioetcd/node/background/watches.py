@@ -34,7 +34,7 @@ class WatchCatchUp(CatchUpListener):
 
     def note_lagging_watcher(self) -> None:
         for lane, work in self._work.items():
-            if self._hub.unsynced_count >= lane.start:  # or no client can be in that lane
+            if self._hub.may_have_watchers(lane):
                 work.set()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -52,7 +52,7 @@ class WatchCatchUp(CatchUpListener):
 
     async def _run_lane(self, lane: range) -> None:
         while True:
-            while self._hub.unsynced_count >= lane.start and await self._catch_up(lane):
+            while self._hub.may_have_watchers(lane) and await self._catch_up(lane):
                 await trio.lowlevel.checkpoint()
             await self._work[lane].wait()
 

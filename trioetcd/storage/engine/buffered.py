@@ -71,7 +71,8 @@ class BufferedEngine:
         return self.base.get(key)
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        yield from _merge(self.base, self._in_flight | self._active, start, end)
+        buffered = self._in_flight | self._active
+        yield from _merge(self.base, buffered, sorted(buffered), start, end)
 
     def view(self) -> View:
         changes = self._in_flight | self._active
@@ -154,17 +155,20 @@ class BufferedEngine:
 
 
 class OverlayView:
-    """A `View` of `base` with `changes` applied."""
+    """A `View` of `base` with `changes` applied, which must not be modified afterward."""
 
     def __init__(self, base: View, changes: Mapping[bytes, bytes | None]) -> None:
         self._base = base
         self._changes = changes
+        self._keys: list[bytes] | None = None  # sorted by the first range
 
     def get(self, key: bytes, /) -> bytes | None:
         return self._changes[key] if key in self._changes else self._base.get(key)
 
     def range(self, start: bytes, end: bytes | None, /) -> Iterator[tuple[bytes, bytes]]:
-        return _merge(self._base, self._changes, start, end)
+        if self._keys is None:
+            self._keys = sorted(self._changes)
+        return _merge(self._base, self._changes, self._keys, start, end)
 
     def close(self) -> None:
         self._base.close()
@@ -177,10 +181,12 @@ class OverlayView:
 
 
 def _merge(
-    base: Reader, changes: Mapping[bytes, bytes | None], start: bytes, end: bytes | None
+    base: Reader, changes: Mapping[bytes, bytes | None], keys: list[bytes], start: bytes, end: bytes | None
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over a range of `base` with `changes` applied. `base` may already contain some of them."""
-    keys = sorted(changes)  # cheaper than filtering first, because records are added in key order
+    """Iterate over a range of `base` with `changes` applied. `base` may already contain some of them.
+
+    `keys` are all keys of `changes`, sorted. That is cheaper than filtering first, because records are added in order.
+    """
     keys = keys[bisect_left(keys, start) : None if end is None else bisect_left(keys, end)]
     if not keys:
         return base.range(start, end)

@@ -4,6 +4,9 @@ One replay reads a stretch of history for all watchers that wait in it, so its d
 are therefore sorted into *lanes* by their number of unsynced watchers. Each lane has its own replays, and the lanes'
 slices alternate, so a client with few watchers never waits for one with many. A lane for each client would be simpler,
 but thousands of clients that resume together would then each read the history.
+
+A revision is replayed as a whole, which takes seconds for a large deletion. The watchers whose next revision is one
+therefore have a lane of their own, whatever their clients.
 """
 
 import sys
@@ -14,11 +17,13 @@ from typing import Final
 
 from trioetcd.storage.mvcc.watcher import Watcher
 
-LANES: Final = (range(1, 5), range(5, 129), range(129, sys.maxsize))
+_CLIENT_LANES: Final = (range(1, 5), range(5, 129), range(129, sys.maxsize))
 """For each lane, the numbers of unsynced watchers that its clients have."""
+DELETION_LANE: Final = range(0)
+LANES: Final = (*_CLIENT_LANES, DELETION_LANE)
 ALL_LANES: Final = range(1, sys.maxsize)
 
-_LANE_STARTS: Final = frozenset(lane.start for lane in LANES[1:])
+_LANE_STARTS: Final = frozenset(lane.start for lane in _CLIENT_LANES[1:])
 _PLACE: Final[Callable[[Watcher], int]] = attrgetter("place")
 
 
@@ -29,6 +34,8 @@ class Unsynced:
         self._note_lane_change = note_lane_change
         self.joined: Final[dict[Watcher, int]] = {}
         """Each watcher, with the store's revision when it joined the line. Read-only outside this class."""
+        self.at_deletion: Final[dict[Watcher, None]] = {}
+        """The watchers in `DELETION_LANE`. The hub updates it whenever an unsynced watcher gets a new position."""
         self._by_client: dict[Hashable, dict[Watcher, None]] = {}
         self._places = count()
 
@@ -46,9 +53,15 @@ class Unsynced:
         if len(watchers) in _LANE_STARTS:
             self._note_lane_change()
         del self.joined[watcher], watchers[watcher]
+        self.at_deletion.pop(watcher, None)
         if not watchers:
             del self._by_client[watcher.stream.client]
 
     def in_lane(self, lane: range) -> list[Watcher]:
         """Return a lane's watchers, starting with the first in line."""
-        return sorted(chain.from_iterable(one for one in self._by_client.values() if len(one) in lane), key=_PLACE)
+        if lane is DELETION_LANE:
+            return sorted(self.at_deletion, key=_PLACE)
+        line = sorted(chain.from_iterable(one for one in self._by_client.values() if len(one) in lane), key=_PLACE)
+        if self.at_deletion and lane is not ALL_LANES:
+            return [watcher for watcher in line if watcher not in self.at_deletion]
+        return line
