@@ -11,6 +11,7 @@ from tests.buffers.rows import (
     BUDGET,
     DEFAULTS,
     DIVISORS,
+    FIRST_COMMIT,
     FORWARDED,
     HELD,
     MAILBOX,
@@ -48,6 +49,7 @@ WHEN_FULL = {
         FORWARDED: "They are dropped, and the followers repeat them.",
         UNAPPLIED: "Further writes wait. Those that the members have already proposed can exceed the limit.",
         UNACKNOWLEDGED: "The leader sends no more.",
+        FIRST_COMMIT: "If the leader needs this follower for its quorum, lease renewals wait for its database.",
         UNWRITTEN: "The member stops applying entries.",
         HELD: "The member stops applying entries, so writes and linearizable reads wait.",
         "Calls that wait for their client's rate limit": (
