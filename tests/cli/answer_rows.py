@@ -25,6 +25,7 @@ from trioetcd.startup.join.member import Cluster, run_joining
 from trioetcd.tools.backup.generation import Archive
 from trioetcd.tools.backup.stores.directory import Directory
 from trioetcd.tools.backup.verification import Verification
+from trioetcd.tools.keys import turns
 from trioetcd.util.error_groups import first_error
 
 WITHOUT_REQUESTS = {
@@ -77,7 +78,6 @@ simple("ls", "", "k", before=_KEY)
 simple("history", "k", "^2\tPUT\tk\tv\n3\tDELETE\tk\n$", before=[*_KEY, "del k", "put other v"])
 _DELETED = ["put k v --ttl 600", "put l w", "del k --from-key", "put l later"]
 simple("history --deletions", "k --prefix", "^4\t1 key\tk\n$", before=_DELETED)
-write("undo", "4", "put back 1 key\n1 key already", before=_DELETED, after=("get k m", "^k\nv\nl\nlater\n$"))
 simple("du", "", "1 +all", before=_KEY)
 write("put", "k v", "OK", after=("get k", "k\nv"))
 write("put --ttl", "600 k v", "OK", after=("export", '"ttl": 600}\n{"key": "k"'))
@@ -87,6 +87,17 @@ write("compaction", "2", "compacted revision 2", before=_KEY)
 write("import", "", "imported 1 key\n", stdin=_LEASED, after=("export", '"ttl": 600}\n{"key": "k"'))
 write("import --format", "map", "imported 1 key\n1 key was", before=_KEY, stdin="k: v\nl: w", after=("get l", "w"))
 write("lease grant", "600", "granted", after=("lease list", "found 1 leases"))
+
+
+@row("undo")
+async def undo(cell):
+    for line in _DELETED:
+        await cell.world.succeed(line)
+    try:
+        await cell.finish("undo 4", "put back 1 key\n1 key already", writes=True)
+        assert await cell.world.succeed("get k m") == "k\nv\nl\nlater\n"
+    finally:
+        await trio.sleep(turns.TTL_SECONDS + 5)  # a turn that could not be released must expire
 
 
 def with_lease(name, words, output, *, writes=False):

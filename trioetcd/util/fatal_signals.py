@@ -2,8 +2,8 @@
 
 import os
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -37,22 +37,27 @@ def _die(number: int, _: object) -> None:
     os._exit(128 + number)
 
 
+def removed_if_killed(path: Path) -> AbstractContextManager[None]:
+    """Remove `path` if a signal that the command does not handle kills the process during the block."""
+    return if_killed(lambda: path.unlink(missing_ok=True))
+
+
 @contextmanager
-def removed_if_killed(path: Path) -> Iterator[None]:
-    """Remove `path` if a signal that the command does not handle kills the process during the block.
+def if_killed(action: Callable[[], object]) -> Iterator[None]:
+    """Call `action` before a signal that the command does not handle kills the process during the block.
 
     Unlike `exit_on_signals`, this is safe in an event loop, because it raises no exception at an arbitrary point.
     """
 
-    def remove(number: int, frame: object) -> None:
+    def act(number: int, frame: object) -> None:
         try:
-            path.unlink(missing_ok=True)
+            action()
         finally:
             _die(number, frame)
 
     unhandled = [one for one in _FATAL if signal.getsignal(one) in (signal.SIG_DFL, _die)]
     try:
-        previous = {one: signal.signal(one, remove) for one in unhandled}
+        previous = {one: signal.signal(one, act) for one in unhandled}
     except ValueError:  # only the main thread can set handlers
         previous = {}
     try:

@@ -1,8 +1,13 @@
 """Lets a test act between the writes of a command that puts keys back."""
 
+import shlex
 from itertools import batched
 
+import trio
+
+from tests.cli.virtual_commands import Job
 from trioetcd.api import messages as m
+from trioetcd.cli import main
 from trioetcd.client import Client, put_op
 
 FULL = m.AlarmRequest(m.AlarmAction.ACTIVATE, 1, m.AlarmType.NOSPACE)
@@ -43,6 +48,13 @@ def after_writes(monkeypatch, world, action):
     monkeypatch.setattr(Client, "txn", txn)
 
 
+def slow_down_writes(monkeypatch, world, seconds):
+    async def wait(_response):
+        await trio.sleep(seconds)
+
+    after_writes(monkeypatch, world, wait)
+
+
 def after_first_write(monkeypatch, world, action):
     actions = [action]
 
@@ -51,3 +63,44 @@ def after_first_write(monkeypatch, world, action):
             await actions.pop()()
 
     after_writes(monkeypatch, world, act_once)
+
+
+class Beside(Job):
+    """A command that can run beside others, because it leaves the standard streams alone. `result` is its status."""
+
+    def __init__(self, line):
+        super().__init__(line, "", {})
+        self._invoke = self._call
+
+    def _call(self):
+        try:
+            return main(shlex.split(self.line), standalone_mode=False) or 0
+        except SystemExit as ending:
+            return ending.code
+
+
+async def run_together(*lines, delays=None):
+    """Return the exit status of each command."""
+
+    async def run(job, delay):
+        await trio.sleep(delay)
+        await job.run()
+
+    jobs = [*map(Beside, lines)]
+    async with trio.open_nursery() as nursery:
+        for job, delay in zip(jobs, delays or [0] * len(jobs), strict=True):
+            nursery.start_soon(run, job, delay)
+    return [job.result for job in jobs]
+
+
+async def use_small_cluster(world, **options):
+    """Make a cluster with these options, and without authentication, the one that `world` uses."""
+    world.root = await world.connect(await world.add_cluster(**options))
+    world.clusters.reverse()
+    world.etcd = world.clusters[0]
+    world.etcd.credentials = ()
+
+
+def named_command(result):
+    """Return the arguments of the command with which an error ends."""
+    return result.stderr.splitlines()[-1].removeprefix("  trioetcd ")

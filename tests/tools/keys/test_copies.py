@@ -9,10 +9,12 @@ import trio
 
 from tests.cli.virtual_commands import open_world
 from tests.tools.keys.repairs import FULL, NOT_FULL, after_first_write, compact_all, contents, delete, put_all
-from trioetcd.client import delete_op
+from trioetcd.api.errors import ErrorKind
+from trioetcd.client import Compacted, delete_op
 from trioetcd.client.operations.history import PairReader
 from trioetcd.client.operations.scan import Scan
-from trioetcd.tools.keys.from_history import Selection, Undo
+from trioetcd.tools.keys.from_history import Undo
+from trioetcd.tools.keys.selection import Mistake, Selection, Span
 
 KEYS = {b"k/%03d" % number: b"v" for number in range(110)}
 
@@ -71,7 +73,9 @@ async def test_a_saved_file_still_works_after_overwrites_was_forgotten(autojump_
 
 async def test_two_commands_do_not_delete_each_others_copies(autojump_clock, monkeypatch):
     async def read_beside_another(plan, saved, read=Undo.read):
-        other = Undo(world.root, Selection(revision, revision, (b"",), (), False), header.cluster_id, plan)
+        other = Undo(
+            world.root, Mistake((Span(revision, revision),), Selection((b"",), ()), False), header.cluster_id, plan
+        )
         others_file, file = await read(other, saved), await read(plan, saved)
         other.spool.seal()
         others.append(other)
@@ -123,14 +127,14 @@ async def test_the_advice_of_an_unfinished_import_keeps_its_options(autojump_clo
 async def test_the_output_of_a_failed_export_is_not_taken_for_complete(autojump_clock, monkeypatch):
     async def fail_later(scan, step=Scan.__anext__):
         if (pair := await step(scan)).key == b"k/105":
-            await trio.sleep_forever()
+            raise Compacted(*ErrorKind.COMPACTED.value)
         return pair
 
     async with open_world() as world:
         await put_all(world.root, KEYS)
         with monkeypatch.context() as patch:
             patch.setattr(Scan, "__anext__", fail_later)
-            export = await world.run(f"export --rev {await delete(world.root) - 1} --command-timeout 3s")
+            export = await world.run(f"export --rev {await delete(world.root) - 1}")
         result = await world.run("import --only-missing", export.stdout)
         assert (bool(export.exit_code), result.exit_code, await contents(world.root)) == (True, 1, {})
         await world.succeed(f"import '{re.search(r'are in (.+)', result.stderr)[1]}'")

@@ -10,6 +10,7 @@ import click
 
 from trioetcd.cli.backup.reading import Console, location_argument, parse_time, reads_backup
 from trioetcd.cli.ctl.arguments import OneOf, command
+from trioetcd.cli.ctl.key_reports import only_one_key
 from trioetcd.cli.leading import LeadingOption
 from trioetcd.cli.replication.runtime import real_runtime
 from trioetcd.tools.backup.archive import BackupError, WrongKey, format_time, generation_name
@@ -131,12 +132,11 @@ def log(archive: Archive, console: Console, *, key: str | None, global_write_out
     problems: list[BackupError] = []
     generation = 0
     for entry in read_log(archive, query, warn=console.warn, fail=problems.append):
-        if global_write_out == "json":
-            console.echo(_as_json(entry))
-            continue
-        if generation != (generation := entry.generation):
+        if generation != (generation := entry.generation) and global_write_out != "json":
             console.echo(f"{generation_name(generation)}:")
-        console.echo(_as_text(entry))
+        console.echo(_as_json(entry) if global_write_out == "json" else _as_text(entry))
+    if not (generation or problems or query.is_prefix):
+        click.echo(only_one_key(query.key, "deletion" if query.is_deletions_only else "change"), err=True)
     if problems:
         raise BackupError("\n  ".join(["the log is incomplete:", *map(str, problems)]))
 

@@ -1,7 +1,7 @@
 """Writes keys and leases in batches, and reports the outcome of every key."""
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import compress
 from typing import Final, Protocol
@@ -50,7 +50,8 @@ class Writer:
     """Waits while the database is full. `rules` must have surveyed the lines.
 
     `guard` returns the modification revision that a key must still have, or 0 if it must be missing. Without a guard,
-    existing keys are overwritten. `withdrawn` is asked before each batch for the keys that were deleted again.
+    existing keys are overwritten. `changed` is called before each batch for the keys that must not be written, each
+    with DELETED_AGAIN, or with KEPT if it was seen to exist.
     """
 
     def __init__(
@@ -60,11 +61,11 @@ class Writer:
         report: Report,
         guard: Callable[[bytes], int] | None = None,
         *,
-        withdrawn: Callable[[], Awaitable[Container[bytes]]] | None = None,
+        changed: Callable[[], Awaitable[Mapping[bytes, Outcome]]] | None = None,
         is_dry_run: bool = False,
     ) -> None:
         self._client, self._rules, self._report = client, rules, report
-        self._guard, self._withdrawn, self._is_dry_run = guard, withdrawn, is_dry_run
+        self._guard, self._changed, self._is_dry_run = guard, changed, is_dry_run
         self._was_full = False
         self._ids = {0: 0}  # the ID in the cluster, for each lease that is known to exist or to have a substitute
         self._accessible = {0}  # the leases that a dry run has checked
@@ -74,6 +75,7 @@ class Writer:
         """A lease's own line grants it, even if it has no keys."""
         leases: set[int] = set()
         batch, size_bytes = self._batch, 0
+        batch.clear()  # a cancelled call may have left some keys
         for line in lines:
             line_bytes = len(line.key) + len(line.value) if isinstance(line, KeyLine) else 0
             count = len(batch if line_bytes else leases)
@@ -99,8 +101,19 @@ class Writer:
             except InvalidArgument as error:
                 raise problem from error
 
+    async def wait_out(self, error: EtcdError) -> None:
+        """Wait before the next attempt if the database is full, and otherwise raise `error`.
+
+        Once the database has been full, an outage is retried too, because raising a quota takes a restart.
+        """
+        if not (isinstance(error, NoSpace) or (self._was_full and not is_final(error))):
+            raise error
+        if not self._was_full:
+            self._was_full = True
+            self._report.note_full()
+        await trio.sleep(_SPACE_POLL_SECONDS)
+
     async def _flush(self, leases: set[int]) -> None:
-        """Once the database has been full, an outage is retried too, because raising a quota takes a restart."""
         expiries = 0
         while True:
             try:
@@ -110,24 +123,20 @@ class Writer:
                     raise
                 self._ids, leases = {0: 0}, set()
             except EtcdError as error:
-                if not (isinstance(error, NoSpace) or (self._was_full and not is_final(error))):
-                    raise
-                if not self._was_full:
-                    self._was_full = True
-                    self._report.note_full()
-                await trio.sleep(_SPACE_POLL_SECONDS)
+                await self.wait_out(error)
 
     async def _write_batch(self, leases: set[int], *, may_grant: bool) -> None:
         batch, ids = self._batch, self._ids
         await call_for_each(self._grant, [one for one in leases if one not in ids])
         unknown = {line.lease for line in batch.values() if line.lease not in ids}
         ids.update((one, one) for one in await granted_ttls(self._client, unknown))
-        withdrawn = await self._withdrawn() if self._withdrawn else ()
-        self._settle(Outcome.DELETED_AGAIN, [key for key in batch if key in withdrawn])
+        changed = await self._changed() if self._changed else {}
+        self._settle(Outcome.DELETED_AGAIN, [key for key in batch if changed.get(key) is Outcome.DELETED_AGAIN])
         keys: defaultdict[Outcome, list[bytes]] = defaultdict(list)
         for key, line in batch.items():
             keys[self._rules.decide(line, has_ended=ids.get(line.lease) != line.lease, may_grant=may_grant)].append(key)
         present = await self._find_present(keys[Outcome.DOUBTFUL])
+        present |= {key for outcome in WRITES for key in keys[outcome] if key in changed}
         for outcome in keys.keys() - WRITES:
             self._settle(outcome, [key for key in keys[outcome] if key not in present])
         await self._settle_kept([key for key in batch if key in present])

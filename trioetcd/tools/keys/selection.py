@@ -1,0 +1,59 @@
+"""The keys and revisions that the user has selected for a repair."""
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+
+class Span(NamedTuple):
+    """The revisions from `first` to `last`."""
+
+    first: int
+    last: int
+
+    def __str__(self) -> str:
+        return f"{self.first}..{self.last}" if self.is_range else str(self.first)
+
+    @property
+    def is_range(self) -> bool:
+        return self.first < self.last
+
+
+def merged(spans: list[Span]) -> tuple[Span, ...]:
+    """Sort the spans, and join those that overlap."""
+    result: list[Span] = []
+    for span in sorted(spans):
+        if result and span.first <= result[-1].last:
+            result[-1] = Span(result[-1].first, max(result[-1].last, span.last))
+        else:
+            result.append(span)
+    return tuple(result)
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The keys under `prefixes`, except those under `excluded`."""
+
+    prefixes: tuple[bytes, ...]
+    excluded: tuple[bytes, ...]
+
+    def __contains__(self, key: bytes) -> bool:
+        return key.startswith(self.prefixes) and not key.startswith(self.excluded)
+
+    def folder_of(self, key: bytes) -> bytes:
+        """Return the folder directly below the key's longest prefix, or that prefix if there is none."""
+        prefix = max(filter(key.startswith, self.prefixes), key=len)
+        return key[: key.find(b"/", len(prefix) + 1) + 1] or prefix
+
+
+@dataclass(frozen=True)
+class Mistake:
+    """What `undo` reverses. The spans are in order, and do not overlap."""
+
+    spans: tuple[Span, ...]
+    selection: Selection
+    overwrites: bool
+
+    @property
+    def has_range(self) -> bool:
+        """True if the revisions may include the work of other programs."""
+        return any(span.is_range for span in self.spans)
