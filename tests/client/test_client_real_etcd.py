@@ -122,6 +122,33 @@ async def test_locks_and_elections_have_one_holder_at_a_time(members: list[Serve
         assert await election.leader() is None
 
 
+@pytest.mark.parametrize("limit", [1, 2])
+async def test_a_long_queue_is_served_in_order(members: list[Server], client_of: Connect, limit: int) -> None:
+    """Its waiters rely on the server's sorting and filtering."""
+
+    async def hold(number: int) -> None:
+        async with client.semaphore("long", limit, ttl=60):
+            inside.append(number)
+            await turns[number].wait()
+            inside.remove(number)
+
+    inside: list[int] = []
+    turns = [trio.Event() for _ in range(20)]
+    with trio.fail_after(60):
+        async with client_of(members) as client, trio.open_nursery() as nursery:
+            for number in range(len(turns)):
+                nursery.start_soon(hold, number)
+                joined = 0
+                while joined <= number:
+                    joined = len((await client.lock("long").statistics()).contenders)
+            for number, turn in enumerate(turns):
+                expected = {*range(number, min(number + limit, len(turns)))}
+                while {*inside} != expected:
+                    assert max(inside, default=0) <= max(expected)
+                    await trio.sleep(0.001)
+                turn.set()
+
+
 async def test_a_downloaded_snapshot_has_a_valid_checksum(members: list[Server], client_of: Connect) -> None:
     async with client_of(members) as client, client.snapshot() as pieces:
         with trio.fail_after(60):

@@ -251,7 +251,7 @@ async def test_a_retried_campaign_txn_does_not_overwrite_an_existing_candidate_k
             await call.answer(m.LeaseRevokeResponse())
         else:
             asked = await call.read(m.RangeRequest)
-            kvs = [] if asked.range_end else [m.KeyValue(key=b"e/7", create_revision=3)]
+            kvs = [] if asked.range_end else [m.KeyValue(key=b"e/7", create_revision=3, lease=7)]
             await call.answer(m.RangeResponse(kvs=kvs))
 
     async with cluster_of(handle) as (client, _), client.election("e").campaign("first"):

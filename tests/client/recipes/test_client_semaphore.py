@@ -10,8 +10,9 @@ import pytest
 import trio
 
 from tests.client.flavors import FLAVORS, decorating, for_each_client
+from trioetcd.api import messages as m
 from trioetcd.client import LeaseLost, LockTimeout
-from trioetcd.client.recipes.locks.key_queue import KeyQueue
+from trioetcd.client.transport.channel import Channel
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.server import MemoryServer
 
@@ -55,16 +56,17 @@ async def test_the_holders_reach_the_largest_limit_and_never_exceed_it(autojump_
 async def test_waiters_enter_in_order_and_a_release_wakes_at_most_the_limit(autojump_clock, monkeypatch):
     reads, entered = [], []
 
-    async def candidates(queue, read=KeyQueue.candidates):
-        reads.append(queue)
-        return await read(queue)
+    async def record(channel, request, *args, call=Channel.call, **options):
+        if isinstance(request, m.RangeRequest):
+            reads.append(request)
+        return await call(channel, request, *args, **options)
 
     async def hold(number):
         async with cluster.client.semaphore("s", 3):
             entered.append(number)
             await leave[number].wait()
 
-    monkeypatch.setattr(KeyQueue, "candidates", candidates)
+    monkeypatch.setattr(Channel, "call", record)
     leave = [trio.Event() for _ in range(10)]
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         for number in range(10):

@@ -4,11 +4,17 @@ Each waiter creates the key `<name>/<lease ID in hex>`, attached to its lease. T
 other waiter watches its predecessor. Joining the queue is safe to retry: the key is derived from the lease, so a second
 attempt finds the key that the first one created.
 
-A lock is a semaphore whose limit is 1. A key holds if fewer keys than its own limit precede it. Otherwise it watches
-that many predecessors, because one of them must leave first. So the newest holder's limit bounds the number of holders.
+A lock is a semaphore whose limit is 1. A key holds if fewer keys than its own limit precede it, so the newest holder's
+limit bounds the number of holders. Only a read decides that. A watch merely says when to read again.
 
-Unrelated keys may share the prefix. Sorting by revision would make the server load all of them, so waiters are read in
-key order, skipping the ranges whose names cannot be lease IDs.
+A waiter cannot enter while `limit` of the keys ahead of it remain, whichever those are. So it watches one *window*:
+some of those keys that are adjacent in key order, including its predecessor. A lock's window is only the predecessor.
+A watch for each of `limit` predecessors would take that many requests, and a watch of the whole queue would wake every
+waiter at each release.
+
+Unrelated keys may share the prefix. Sorting by revision would make the server load all of them, so it is used only
+after a read has found nothing but waiters. Otherwise, waiters are read in key order, skipping the ranges whose names
+cannot be lease IDs.
 """
 
 import math
@@ -16,7 +22,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from heapq import nlargest
 from operator import attrgetter
 from random import Random
 from typing import Final, NamedTuple
@@ -24,7 +29,6 @@ from typing import Final, NamedTuple
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.blocks import background
 from trioetcd.client.errors import Compacted, EtcdError, LeaseLost, LockTimeout
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.keys import Text, prefix_end, to_bytes
@@ -33,7 +37,7 @@ from trioetcd.client.operations.namespace import GuardKey
 from trioetcd.client.operations.txn import create_revision_of, get_op, put_op
 from trioetcd.client.operations.values import Value
 from trioetcd.client.recipes import layouts
-from trioetcd.client.recipes.deletions import abandon_if_deleted, is_detached, read_key, revision_of, wait_deleted
+from trioetcd.client.recipes.deletions import abandon_if_deleted, is_detached, revision_of
 from trioetcd.client.recipes.locks.statistics import LockStatistics, statistics_of
 from trioetcd.client.transport.channel import Caller
 from trioetcd.client.transport.failures import is_final, persist
@@ -41,9 +45,10 @@ from trioetcd.client.transport.failures import is_final, persist
 _HEX_DIGITS: Final = b"0123456789abcdef"
 _PAGE_SIZES: Final = (64, 4096)  # the first and the largest
 _POLL_SECONDS: Final = 0.5
-_RECHECK_SECONDS: Final = 10.0
-_EVENTS_PER_WATCH: Final = 8
-"""A watch of one key, with the reads that it causes, costs about as much as this many events."""
+_SAMPLE_PER_SLOT: Final = 8
+"""A waiter's first read has this many keys for each slot, so that it covers a short queue."""
+_WINDOW_PER_SLOT: Final = 3
+"""Each wait divides the keys ahead by about this number. A wider window saves reads, but receives more events."""
 _OWNER_BYTES_MAX: Final = 300
 _CREATED: Final = attrgetter("create_revision")
 
@@ -131,77 +136,112 @@ class KeyQueue:
         waiting. If it is deleted during the block, or written without the lease, the lease is abandoned.
         """
         place = await self._enter(self._key_of(lease.id), lease.id, value)
-        found = await self.persist(self.candidates)
-        if len(place.ahead_in(found)) >= self.limit:
-            found = await self._wait_turn(place, found, deadline)
+        found = await self._wait_turn(place, deadline)
         if not place.is_among(found):  # a reader of a read-write lock is not one of its own candidates
             found = await self.persist(lambda: self._range(m.RangeRequest(key=place.key)))
             if not place.is_among(found):
                 raise LeaseLost(f"the key {place.key!r} was deleted while waiting in the queue")
+            if is_detached(found.kvs[0]):  # later callers ignore it
+                raise LeaseLost(f"the key {place.key!r} was written without its lease while waiting in the queue")
         async with abandon_if_deleted(
             self._calls, place.key, seen_at=revision_of(found), lease=lease, or_detached=True
         ):
             yield place
 
-    async def _wait_turn(self, place: Place, found: m.RangeResponse, deadline: float) -> m.RangeResponse:
-        """Return the first read with few enough keys ahead. Each predecessor is watched once, until it leaves."""
-        watched: set[bytes] = set()
-        changed = trio.Event()
+    async def _wait_turn(self, place: Place, deadline: float) -> m.RangeResponse:
+        """Return the first read with few enough keys ahead."""
+        may_sort = False
+        while True:
+            is_late = trio.current_time() >= deadline
+            found, may_sort = await self.persist(partial(self._read_ahead, place, may_sort=may_sort, is_late=is_late))
+            if len(ahead := place.ahead_in(found)) < self.limit:
+                return found
+            if is_late:
+                raise self._timeout_error(min(ahead, key=_CREATED))
+            with trio.move_on_at(deadline):
+                await self._wait_fewer(self._window_of(ahead), seen_at=revision_of(found))
 
-        async def follow(waiter: m.KeyValue, seen_at: int) -> None:
-            await self._wait_gone(waiter, seen_at=seen_at)
-            watched.remove(waiter.key)
-            changed.set()
+    def _timeout_error(self, oldest: m.KeyValue) -> LockTimeout:
+        name, limit = layouts.parse_lock_value(oldest.value)
+        owner = (name if limit == 1 else oldest.value)[:_OWNER_BYTES_MAX].decode(errors="replace")
+        by = f"{self._by} {owner!r}" if owner else ""
+        return LockTimeout(f"the {self.kind} {self.name!r} is still held{by}")
 
-        async with background() as nursery:
-            while len(ahead := place.ahead_in(found)) >= self.limit:
-                if trio.current_time() >= deadline:
-                    value = min(ahead, key=_CREATED).value
-                    name, limit = layouts.parse_lock_value(value)
-                    owner = (name if limit == 1 else value)[:_OWNER_BYTES_MAX].decode(errors="replace")
-                    by = f"{self._by} {owner!r}" if owner else ""
-                    raise LockTimeout(f"the {self.kind} {self.name!r} is still held{by}")
-                with trio.move_on_at(deadline):
-                    if self.limit >= max(_EVENTS_PER_WATCH, len(found.kvs) / _EVENTS_PER_WATCH) and not watched:
-                        await self._count_down({pair.key for pair in ahead}, revision_of(found))
-                    else:
-                        for pair in nlargest(self.limit, ahead, key=_CREATED):
-                            if pair.key not in watched:
-                                watched.add(pair.key)
-                                nursery.start_soon(follow, pair, revision_of(found))
-                        await changed.wait()
-                changed = trio.Event()
-                found = await self.persist(self.candidates)
-        return found
+    async def _read_ahead(self, place: Place, *, may_sort: bool, is_late: bool) -> tuple[m.RangeResponse, bool]:
+        """Read the waiters that decide whether `place` holds, and return whether the next read may sort.
 
-    async def _count_down(self, ahead: set[bytes], seen_at: int) -> None:
-        """With a high limit, one watch of all deletions is cheaper than a watch for each predecessor.
-
-        It returns early, for another read, if the watch fails, or if a detached key may have been missed.
+        They include all keys ahead, or else at least `limit` of them: the newest, or the oldest if `is_late`.
         """
-        watching = self._calls.watch(
-            self._start, range_end=self._end, start_revision=seen_at + 1, filters=[m.FilterType.NOPUT]
-        )
-        with trio.move_on_after(_RECHECK_SECONDS):
-            try:
-                async with watching as watch:
-                    while len(ahead) >= self.limit:
-                        ahead.discard((await anext(watch)).key)
-            except EtcdError as error:
-                if is_final(error) and not isinstance(error, Compacted):
-                    raise
-                await trio.sleep(_POLL_SECONDS)
+        request = m.RangeRequest(key=self._start, range_end=self._end, limit=_PAGE_SIZES[1])
+        if not may_sort:
+            page = await self._range(replace(request, limit=min(_SAMPLE_PER_SLOT * self.limit, request.limit)))
+            may_sort = self._has_only_waiters(page)
+            if not (may_sort and page.more):
+                return await self._read_all(self._start, self._end, self.is_candidate, page), may_sort
+        request.max_create_revision, request.sort_target = place.revision, m.SortTarget.CREATE
+        request.sort_order = m.SortOrder.ASCEND if is_late else m.SortOrder.DESCEND
+        if self.limit == 1:  # a semaphore chooses its window among all keys ahead
+            request.limit = 2  # one may be our own
+        page = await self._range(request)
+        if self._has_only_waiters(page) and (not page.more or len(place.ahead_in(page)) >= self.limit):
+            return page, True
+        return await self.candidates(), False
 
-    async def _wait_gone(self, waiter: m.KeyValue, *, seen_at: int) -> None:
-        """Wait until a waiter has left. A detached key may stay forever, so then its former lease is polled too."""
-        if await wait_deleted(self._calls, waiter.key, seen_at=seen_at, or_until=is_detached) is None:
-            return
-        read_lease = partial(self._calls.lease_time_to_live, waiter.lease)
-        place = Place(waiter.key, waiter.create_revision, waiter.lease)  # its owner may join again, behind us
-        while place.is_among(await read_key(self._calls, waiter.key)):
-            if (await self.persist(read_lease)).TTL < 0:
+    def _has_only_waiters(self, page: m.RangeResponse) -> bool:
+        """A page is only a sample, so its range must also be small enough for the server to load."""
+        return page.count <= _PAGE_SIZES[1] and all(map(self.is_candidate, page.kvs))
+
+    def _window_of(self, ahead: list[m.KeyValue]) -> list[m.KeyValue]:
+        """Choose at least `limit` of the keys, which are adjacent in key order and include the newest."""
+        size = min(1 + _WINDOW_PER_SLOT * (self.limit - 1), len(ahead))
+        ahead = sorted(ahead, key=attrgetter("key"))
+        start = min(ahead.index(max(ahead, key=_CREATED)), len(ahead) - size)
+        return ahead[start : start + size]
+
+    async def _wait_fewer(self, window: list[m.KeyValue], *, seen_at: int) -> None:
+        """Wait until fewer than `limit` of the waiters remain. Outages are retried until cancellation.
+
+        A detached key may stay forever, so its waiter has also left once its former lease has ended. That is polled.
+        """
+        remaining = {pair.key: pair for pair in window}
+        start, end = window[0].key, window[-1].key + b"\0"
+        detached: list[m.KeyValue] = []
+
+        def is_remaining(pair: m.KeyValue) -> bool:  # its owner may join again, behind us
+            return pair.key in remaining and pair.create_revision == remaining[pair.key].create_revision
+
+        while len(remaining) >= self.limit:
+            if detached:
+                await trio.sleep(_POLL_SECONDS)
+            elif await self._count_down(remaining, start, end if len(window) > 1 else None, seen_at=seen_at):
                 return
-            await trio.sleep(_POLL_SECONDS)
+            found = await self.persist(partial(self._read_all, start, end, is_remaining))
+            remaining, seen_at = {pair.key: remaining[pair.key] for pair in found.kvs}, revision_of(found)
+            detached = [remaining[pair.key] for pair in found.kvs if is_detached(pair)]
+            for waiter in detached:
+                if (await self.persist(partial(self._calls.lease_time_to_live, waiter.lease))).TTL < 0:
+                    del remaining[waiter.key]
+
+    async def _count_down(
+        self, remaining: dict[bytes, m.KeyValue], start: bytes, end: bytes | None, *, seen_at: int
+    ) -> bool:
+        """Remove deleted keys until fewer than `limit` remain. Return False if the caller must read them instead."""
+        try:
+            async with self._calls.watch(start, range_end=end, start_revision=seen_at + 1) as watch:
+                async for event in watch:
+                    if event.is_delete:
+                        remaining.pop(event.key, None)
+                        if len(remaining) < self.limit:
+                            return True
+                    elif event.key in remaining and is_detached(event.kv):
+                        break
+        except Compacted:
+            pass
+        except EtcdError as error:
+            if is_final(error):
+                raise
+            await trio.sleep(_POLL_SECONDS)  # polling also serves a client that is at its limit of watchers
+        return False
 
     async def write(self, place: Place, value: Value) -> None:
         """Update the value of a waiter's key. Raises LeaseLost if the key was deleted."""
@@ -215,9 +255,7 @@ class KeyQueue:
 
     async def candidates(self) -> m.RangeResponse:
         """Read the keys of all waiters, including the holder, at one revision."""
-        while True:
-            with suppress(Compacted):
-                return await self._read_candidates()
+        return await self._read_all(self._start, self._end, self.is_candidate)
 
     def mode_of(self, pair: m.KeyValue) -> layouts.Mode:  # noqa: ARG002 # only a read-write lock has modes
         return ""
@@ -230,18 +268,28 @@ class KeyQueue:
         """Return the holder's key, or None if the queue is empty."""
         return min((await self.candidates()).kvs, key=_CREATED, default=None)
 
-    async def _read_candidates(self) -> m.RangeResponse:
-        """Values are fetched too, because etcd 3.7 omits the lease from `keys_only` responses."""
-        limit, limit_max = _PAGE_SIZES
-        page = await self._range(m.RangeRequest(key=self._start, range_end=self._end, limit=limit))
-        found = m.RangeResponse(header=page.header)
+    async def _read_all(
+        self, start: bytes, end: bytes, is_wanted: Callable[[m.KeyValue], bool], page: m.RangeResponse | None = None
+    ) -> m.RangeResponse:
+        """Read the wanted keys of possible waiters at one revision. The caller may have the first `page`.
+
+        Values are fetched too, because etcd 3.7 omits the lease from `keys_only` responses.
+        """
         while True:
-            found.kvs += filter(self.is_candidate, page.kvs)
-            if not page.more or (start := self._next_possible(page.kvs[-1].key)) >= self._end:
-                return found
-            limit = min(limit * 4, limit_max)
-            request = m.RangeRequest(key=start, range_end=self._end, limit=limit, revision=revision_of(found))
-            page = await self._range(request)
+            limit, limit_max = _PAGE_SIZES
+            if page is None:
+                page = await self._range(m.RangeRequest(key=start, range_end=end, limit=limit))
+            found = m.RangeResponse(header=page.header)
+            with suppress(Compacted):
+                while True:
+                    found.kvs += filter(is_wanted, page.kvs)
+                    if not page.more or (key := self._next_possible(page.kvs[-1].key)) >= end:
+                        return found
+                    limit = min(limit * 4, limit_max)
+                    page = await self._range(
+                        m.RangeRequest(key=key, range_end=end, limit=limit, revision=revision_of(found))
+                    )
+            page = None
 
     def _next_possible(self, key: bytes) -> bytes:
         """Return a key after `key`, such that no waiter can lie between them."""
