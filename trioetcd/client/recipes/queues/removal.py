@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.client.batches import write_in_parts
+from trioetcd.client.errors import EtcdError
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.txn import create_revision_of, delete_op, lease_of, mod_revision_of, txn_op
 from trioetcd.client.recipes import layouts
@@ -30,6 +31,7 @@ from trioetcd.client.recipes.queues.inventory import (
     read_claims,
     stem_of,
 )
+from trioetcd.client.transport.failures import Meaning, meaning_of
 
 _HEAD_ITEMS: Final = 512
 """Consumers choose among the first 128 unclaimed items, and advance while the transaction is on its way."""
@@ -105,6 +107,8 @@ class Clearing:
         """Those that have deleted items. They contain nothing else."""
         self.prefixes = [keys.items]
         """Every deleted key has one of these."""
+        self.is_in_doubt = False
+        """True if the last transaction may have deleted further items."""
 
     async def run(self) -> int:
         head_items = _HEAD_ITEMS
@@ -191,7 +195,7 @@ class Clearing:
             while len(ops) > _NESTED_MAX:
                 groups = batched(ops, _NESTED_MAX, strict=False)
                 ops, depth = [txn_op(m.TxnRequest(success=[*group])) for group in groups], depth + 1
-            results = [response := await self._calls.txn(success=ops)]
+            results = [response := await self._commit(ops)]
             for _ in range(depth):
                 results = [
                     op.response_txn for result in results for op in result.responses if op.response_txn is not None
@@ -204,6 +208,16 @@ class Clearing:
         for batch in _batches(parts):
             await write_in_parts(send, batch)
         return is_complete
+
+    async def _commit(self, ops: Sequence[m.RequestOp]) -> m.TxnResponse:
+        self.is_in_doubt = True  # also after a cancellation
+        try:
+            response = await self._calls.txn(success=ops)
+        except EtcdError as error:
+            self.is_in_doubt = meaning_of(error) is Meaning.UNKNOWN
+            raise
+        self.is_in_doubt = False
+        return response
 
 
 def _between(start: bytes, end: bytes, folder: bytes, claimed_ids: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
