@@ -171,6 +171,14 @@ async def list_locks(cell):
         await cell.finish("locks", r"\nl +holds +\w+ +\d+s +me\n$")
 
 
+_ITEMS = ["queue put q a", "queue put q b"]
+simple("queue list", "", r"\nq +2 +0 +0 +-\n$", before=_ITEMS)
+simple("queue show", "q", r"(?s)^Waiting: 2\n.* a\n.* b\n$", before=_ITEMS)
+write("queue put", "q a", "^OK\n$", after=("queue list", r"\nq +1 "))
+write("queue move", "q r", "^Moved 2 items", before=_ITEMS, after=("queue list", r"DUE\nr +2 [^\n]*\n$"))
+write("queue clear", "q --yes", "Deleted 2 items", before=_ITEMS, after=("queue list", "^$"))
+
+
 @row("elect --listen")
 async def observe(cell):
     async with (

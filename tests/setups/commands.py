@@ -229,6 +229,17 @@ def locks(cell: Cell) -> None:
     assert [cell.admin.get(name, prefix=True).count for name in ("app/lock/", "app/election/")] == [0, 0]
 
 
+@row("queue list, queue show, queue put, queue move, queue clear")
+def queues(cell: Cell) -> None:
+    cell.run("queue put app/queues/failed job")
+    assert [(one["name"], one["waiting"]) for one in cell.json("queue list app/queues/")["queues"]] == [
+        ("app/queues/failed", 1)
+    ]
+    assert cell.json("queue move app/queues/failed app/queues/jobs") == {"moved": 1}
+    assert [one["value"] for one in cell.json("queue show app/queues/jobs")["items"]] == ["job"]
+    assert cell.json("queue clear app/queues/jobs --yes")["deleted"] == 1
+
+
 # -- the cluster
 
 

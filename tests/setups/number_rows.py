@@ -58,6 +58,7 @@ _ANY = (OK, NO, OK, OK)
 _INT = (OK, OK, OK, NO)
 _IGNORED = (OK, OK, OK, OK)
 _NO_LEASE = Refused("lease not found")
+_TOO_LATE = Refused("a delay must be at most")
 _NO_MEMBER = Refused("member not found")
 
 COMMANDS = {
@@ -99,6 +100,8 @@ COMMANDS = {
         r"new-\d+/",
         {"--ttl": (OK, OK, Refused("too large lease TTL"), NO), "--wait": _ANY, "--limit": (NO, NO, OK, OK)},
     ),
+    "queue show": Command("queue show {new}", "Waiting: 0", {"--limit": _ANY}),
+    "queue put": Command("queue put {new} v", "OK", {"--delay": (OK, NO, _TOO_LATE, _TOO_LATE)}),
     "make-mirror": Command(
         "make-mirror {endpoint} --prefix=k --dest-prefix={new}/",
         "",

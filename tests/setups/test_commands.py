@@ -24,7 +24,11 @@ _FOR_ROOT = ", ".join(
 )
 _FOR_USERS = ", ".join(
     [
-        *(command for name in ("keys", "undo", "leases", "locks", "load_tests") for command in ROWS[name].commands),
+        *(
+            command
+            for name in ("keys", "undo", "leases", "locks", "queues", "load_tests")
+            for command in ROWS[name].commands
+        ),
         "watch, export, import, make-mirror, backup restore-prefix, endpoint health, endpoint status --cluster",
         "member list, top, top --clients, alarm list, auth status, auth enable",
     ]

@@ -158,7 +158,7 @@ class Queue[V = bytes]:
         await client.queue("failed/mails").move_all("mails")
         ```
 
-        The items keep their remaining delays, and their attempts start again. Claimed items stay, and so do items that
+        The items keep their remaining delays, and their attempts start again. Claimed items stay, and so may items that
         are put during the call. Each item moves atomically, so the call is safe to repeat after an error. It needs
         permission to read and write both queues.
         """
