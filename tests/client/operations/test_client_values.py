@@ -185,7 +185,7 @@ async def test_a_queue_item_that_does_not_decode_is_not_lost(flavor, etcd):
         assert (await client.queue("failed").get(), raised.value.value) == (b"first", b"second")
 
 
-@pytest.mark.parametrize("kind", [Plain, list[Plain], int | str, Job("an instance")])
+@pytest.mark.parametrize("kind", [Plain, list[Plain], Plain | None, int | str, str | None, Job("an instance")])
 def test_an_unsupported_value_type_is_refused_before_any_read(etcd, kind):
     with etcd.connect() as client:
         for use in (client.get_value, client.queue, lambda *a, **k: client.mirror(*a, **k).__enter__()):
@@ -421,7 +421,7 @@ async def test_a_type_that_mixes_plain_bytes_with_a_model_is_refused(flavor, etc
             with pytest.raises(TypeError, match=r"pydantic\.Base64Bytes"):
                 await client.get_value("k", value_type=kind)
         for value in (after(b"other"), [after(b"other")]):
-            with pytest.raises(TypeError, match=r"pydantic\.Base64Bytes"):
+            with pytest.raises(ValueError, match=r"`Record\.data` .*pydantic\.Base64Bytes"):
                 await client.put("k", value)
         assert await client.get_value("k", value_type=before) == before(b"abcd")
 

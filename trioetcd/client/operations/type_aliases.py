@@ -1,6 +1,7 @@
 """Sees through `NewType` and the `type` statement."""
 
-from typing import Any, get_args, get_origin
+from types import NoneType
+from typing import Annotated, Any, Union, get_args, get_origin
 
 
 def target_of(kind: Any) -> Any:
@@ -25,3 +26,24 @@ def without_aliases(kind: Any) -> Any:
         seen.append(kind)
         kind = target
     return kind
+
+
+def underlying(kind: Any) -> Any:
+    """Also remove `Annotated`."""
+    kind = without_aliases(kind)
+    return underlying(get_args(kind)[0]) if get_origin(kind) is Annotated else kind
+
+
+def members_of(kind: Any) -> list[Any]:
+    """Return the members of a union and of the unions that it names by alias, or else the type itself."""
+    union = without_aliases(kind)
+    return [one for part in get_args(union) for one in members_of(part)] if get_origin(union) is Union else [kind]
+
+
+def without_none(kind: Any) -> Any:
+    others = [one for one in members_of(kind) if one is not NoneType]
+    return Union[*others] if 0 < len(others) < len(members_of(kind)) else kind
+
+
+def name_of(kind: object) -> str:
+    return kind.__name__ if isinstance(kind, type) else repr(kind)

@@ -1,0 +1,51 @@
+"""Lists the fields of a record in the same form for every library."""
+
+import dataclasses
+from annotationlib import Format
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from trioetcd.client.operations.type_aliases import substitute, underlying
+from trioetcd.util.caches import lru_cache_of_any
+
+
+class Field(NamedTuple):
+    name: str
+    keys: tuple[str | int, ...]
+    """The keys, or the index, under which it can be stored."""
+    hint: Any
+    is_written: bool = True
+
+
+@lru_cache_of_any(256)
+def fields_of(kind: Any) -> list[Field] | None:
+    """Return None for a type without fields. msgspec's tag is a `Literal` field with an empty name."""
+    origin = get_origin(kind := underlying(kind)) or kind
+    if isinstance(origin, msgspec.StructMeta):
+        config = origin.__struct_config__
+        found = [("", config.tag_field, Literal[config.tag])] if config.tag_field else []
+        found += [(one.name, one.encode_name, one.type) for one in msgspec.structs.fields(kind)]
+        return [Field(name, (at if config.array_like else key,), hint) for at, (name, key, hint) in enumerate(found)]
+    if hasattr(origin, "__pydantic_fields__"):
+        return None if getattr(origin, "__pydantic_root_model__", False) else _pydantic_fields(origin)
+    if dataclasses.is_dataclass(origin) or hasattr(origin, "__attrs_attrs__"):
+        names = [one.name for one in getattr(origin, "__attrs_attrs__", None) or dataclasses.fields(origin)]
+    elif hasattr(origin, "__required_keys__"):  # a `TypedDict`
+        names = origin.__annotations__
+    else:
+        return None
+    hints = get_type_hints(origin, include_extras=True, format=Format.FORWARDREF)
+    given = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
+    return [Field(name, (name,), substitute(hints.get(name, Any), given)) for name in names]
+
+
+def _pydantic_fields(kind: Any) -> list[Field]:
+    if hasattr(kind, "model_rebuild"):
+        kind.model_rebuild(raise_errors=False)  # resolves the classes that were defined later
+    fields = [Field(name, (name,), Any, is_written=False) for name in kind.__pydantic_decorators__.computed_fields]
+    for name, one in kind.__pydantic_fields__.items():
+        aliases = getattr(one.validation_alias, "choices", [one.validation_alias])
+        keys = (name, one.serialization_alias, *(getattr(alias, "path", [alias])[0] for alias in aliases))
+        fields.append(Field(name, keys, Annotated[one.annotation, one, *one.metadata], not one.exclude))
+    return fields
