@@ -25,6 +25,8 @@ class Listing(NamedTuple):
     """The oldest unclaimed items, without their values."""
 
     items: list[m.KeyValue]
+    has_more: bool
+    """Whether other items may be available too."""
     revision: int
     """Every change up to this revision is reflected."""
     orphans: list[bytes]
@@ -91,13 +93,13 @@ class Backlog:
                 return False
             return not (pair.lease or item_id in claimed or pair.key in self.ignored) and keys.is_item(pair.key)
 
-        async def read_oldest(request: m.RangeRequest, found: m.RangeResponse, end: bytes) -> list[m.KeyValue]:
+        async def read_oldest(request: m.RangeRequest, found: m.RangeResponse, end: bytes) -> m.RangeResponse:
             while True:
-                found.kvs = [*islice(filter(is_available, found.kvs), count)]
+                found.kvs = [*islice(filter(is_available, found.kvs), count + 1)]
                 if len(found.kvs) >= count or not (found.more or request.range_end != end):
                     if found.kvs and found.count > 2 * _COUNTED_MAX and request is own:
                         self._lower_horizon(found, revision)
-                    return found.kvs
+                    return found
                 if found.more:
                     request.limit = max(request.limit * 4, len(claimed) + count)  # other keys may share the prefix
                 else:
@@ -109,10 +111,12 @@ class Backlog:
             await read_oldest(foreign, first_foreign, foreign.range_end),
             await read_oldest(due, first_due, due.range_end),
         ]
-        items = [*islice(heapq.merge(*oldest, key=attrgetter("mod_revision")), count)]
+        items = [*islice(heapq.merge(*(found.kvs for found in oldest), key=attrgetter("mod_revision")), count + 1)]
+        has_more = len(items) > count or self._horizon is not None or any(found.more for found in oldest)
         orphans = [] if items else self._orphans(deliveries, claimed | skipped, now)
         unmigrated = [*compress(keys.claim_prefixes, (found.count for found in rest[1::2]))]
-        return Listing(items, revision, orphans, now, now if soon.count else now + _SOON_MICROSECONDS, unmigrated)
+        none_due_until = now if soon.count else now + _SOON_MICROSECONDS
+        return Listing(items[:count], has_more, revision, orphans, now, none_due_until, unmigrated)
 
     def _orphans(self, deliveries: list[m.KeyValue], in_use: set[bytes], now: int) -> list[bytes]:
         """Select the keys whose items are gone, given that no item is available."""

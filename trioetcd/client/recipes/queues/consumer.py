@@ -71,7 +71,8 @@ class Consumer:
         self._arrivals = Arrivals(queue)
         self._group = queue.channel, self._name, group  # a view of one endpoint may be cut off while others are not
         self._watch_lock: trio.Semaphore | None = None  # while it is held
-        self._window, self._position, self._read_seconds = 1, 0, 0.0
+        self._window, self._position = 1, 0
+        self._read_seconds = self._write_seconds = 0.0  # the latest of each
 
     async def take(self, attempt: Attempt) -> m.TxnResponse:
         """Call `attempt` for unclaimed items until it succeeds. Raises Empty after the deadline.
@@ -99,7 +100,9 @@ class Consumer:
             if not listing.items:
                 raise Empty(f"the queue {self._name!r} has no unclaimed item")
             item = listing.items[self._position % len(listing.items)]
+            started_at = trio.current_time()
             response = await attempt(item)
+            self._write_seconds = trio.current_time() - started_at
             if response.succeeded:
                 state.contention.succeeded(self._name)
                 return response
@@ -107,7 +110,7 @@ class Consumer:
                 self._backlog.ignored.add(item.key)
             else:
                 state.contention.collided(self._name, self._window)
-            if len(listing.items) == 1 and trio.current_time() < self._deadline:
+            if len(listing.items) == 1 and not listing.has_more and trio.current_time() < self._deadline:
                 emptied = listing._replace(items=[])
 
     async def _search(self, emptied: Listing | None) -> Listing:
@@ -138,13 +141,13 @@ class Consumer:
         self._position = self._queue.random.randrange(self._window)
 
     def _delay_seconds(self, positions: int) -> float:
-        """Give each earlier position the time of two requests to take its item."""
-        return positions * min(2 * self._read_seconds, _DELAY_SECONDS_MAX / self._window)
+        """Give each earlier position the time of a read and a write to take its item."""
+        take_seconds = self._read_seconds + max(self._read_seconds, self._write_seconds)
+        return positions * min(take_seconds, _DELAY_SECONDS_MAX / self._window)
 
     async def _read(self) -> Listing:
-        """Read up to the position, and at least two items, so that a single one is known to be the only one."""
         started_at = trio.current_time()
-        listing = await self._backlog.read(max(self._position + 1, 2))
+        listing = await self._backlog.read(self._position + 1)
         self._read_seconds = trio.current_time() - started_at
         return listing
 
