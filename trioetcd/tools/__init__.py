@@ -9,4 +9,5 @@ They know nothing of click, and raise the errors in `errors.py` or their own.
     accounts/       keeps users and roles in a file
     certificates/   a small certificate authority
     processes/      stops the processes that a command has started
+    batches.py      makes many small checks and calls, for all of them
 """

@@ -122,7 +122,7 @@ def test_names_are_joined_under_the_prefix(server: MemoryServer, prefix: str, st
 
 
 def test_a_prefix_is_refused_for_the_other_formats(server: MemoryServer):
-    assert "needs --format map" in run(server, "import --prefix a", json.dumps(DUMP), code=128).stderr
+    assert "only with --format map" in run(server, "import --prefix new/", json.dumps(DUMP), code=128).stderr
 
 
 def test_only_the_keys_that_differ_are_written(server: MemoryServer):

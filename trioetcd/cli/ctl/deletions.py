@@ -14,8 +14,9 @@ from trioetcd.api import messages as m
 from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.output.simple import hex_text
 from trioetcd.cli.ctl.progress import StatusLine
-from trioetcd.client.batches import granted_ttls, is_lock
 from trioetcd.client.blocks import background
+from trioetcd.client.recipes.layouts import Kind, classify
+from trioetcd.tools.batches import granted_ttls
 from trioetcd.tools.keys.lines import bytes_field, count_keys
 from trioetcd.util.terminal import escape_line
 
@@ -81,7 +82,7 @@ class DeletionList:
         deletion = self._waiting[-1]
         deletion.keys += 1
         deletion.first_key, deletion.last_key = min(deletion.first_key, pair.key), max(deletion.last_key, pair.key)
-        if not is_lock(pair.key, pair.value, pair.lease):
+        if classify(pair.key, pair.value, pair.lease).kind is not Kind.LOCK:
             deletion.leases.add(pair.lease)
 
     async def finish(self) -> None:

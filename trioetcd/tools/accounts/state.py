@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.client import Client, EtcdError
-from trioetcd.client.batches import call_for_each
 from trioetcd.storage.auth.key_ranges import holds_keys
 from trioetcd.storage.auth.records import ROOT_ROLE
+from trioetcd.tools.batches import call_for_each
 from trioetcd.tools.errors import ToolFailed
 
 _CONCURRENT_READS_MAX: Final = 100

@@ -18,11 +18,11 @@ from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
 from trioetcd.client import Client, Compacted, PermissionDenied, RolledBack, mod_revision_of
-from trioetcd.client.batches import keys_where
 from trioetcd.client.operations.watch import revision_of
 from trioetcd.client.recipes.layouts import Kind, classify
 from trioetcd.storage.mvcc.footprint import LIST_BYTES, REVISION_BYTES
 from trioetcd.storage.mvcc.records import HEAD_BYTES
+from trioetcd.tools.batches import keys_where
 from trioetcd.tools.keys.selection import Mistake, Span
 from trioetcd.tools.keys.writer import OPS_MAX
 

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from trioetcd.client.recipes.layouts import QueueKeys, parse_queue_key
+
 
 class Span(NamedTuple):
     """The revisions from `first` to `last`."""
@@ -31,13 +33,24 @@ def merged(spans: list[Span]) -> tuple[Span, ...]:
 
 @dataclass(frozen=True)
 class Selection:
-    """The keys under `prefixes`, except those under `excluded`."""
+    """The keys under `prefixes`, except those under `excluded`. Excluding a queue also excludes its claims."""
 
     prefixes: tuple[bytes, ...]
     excluded: tuple[bytes, ...]
 
     def __contains__(self, key: bytes) -> bool:
-        return key.startswith(self.prefixes) and not key.startswith(self.excluded)
+        if not key.startswith(self.prefixes) or key.startswith(self.excluded):
+            return False
+        found = parse_queue_key(key, b"", 0) if self.excluded else None
+        return not (found and QueueKeys(found.name).items.startswith(self.excluded))
+
+    def names_queue(self, queue: QueueKeys, key: bytes) -> bool:
+        """Return whether a prefix is the queue's name or folder, or selects `key` from inside one of its folders."""
+        return any(
+            prefix in (queue.name, queue.items)
+            or (key.startswith(prefix) and prefix.startswith((queue.items, queue.claims)))
+            for prefix in self.prefixes
+        )
 
     def folder_of(self, key: bytes) -> bytes:
         """Return the folder directly below the key's longest prefix, or that prefix if there is none."""

@@ -26,8 +26,9 @@ from trioetcd.client import (
     txn_op,
     value_of,
 )
-from trioetcd.client.batches import call_for_each, granted_ttls, keys_where, send_nested, write_in_parts
+from trioetcd.client.batches import write_in_parts
 from trioetcd.client.transport.failures import is_final
+from trioetcd.tools.batches import call_for_each, granted_ttls, keys_where, send_nested
 from trioetcd.tools.keys.lines import KeyLine, LeaseLine
 from trioetcd.tools.keys.rules import WRITES, Outcome, Rules
 
