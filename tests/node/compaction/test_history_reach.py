@@ -12,7 +12,11 @@ from tests.node.monitoring.outputs import page
 from trioetcd.config.auto_compaction import PeriodicCompaction, RevisionCompaction
 from trioetcd.node.compaction import reach, when_full
 from trioetcd.storage.engine.memory import MemoryEngine
-from trioetcd.storage.schema import META_HISTORY_REACH
+from trioetcd.storage.engine.transfer import write_pairs
+from trioetcd.storage.machine import StateMachine
+from trioetcd.storage.members import Member
+from trioetcd.storage.schema import META_HISTORY_REACH, META_STANDBY_SNAPSHOT, id_key
+from trioetcd.storage.standby.resync import resynced_pairs
 from trioetcd.testing.cluster import MemoryCluster
 
 QUOTA = 1_000_000
@@ -86,6 +90,46 @@ async def test_the_reach_survives_a_restart_and_travels_with_a_snapshot(autojump
         ] * 2
 
 
+@pytest.mark.parametrize("step_seconds", [0, 24 * HOUR, -24 * HOUR])
+async def test_a_clean_stop_keeps_the_reach_whatever_the_wall_clock_does(autojump_clock, step_seconds):
+    async with MemoryCluster(1) as cluster:
+        (member,) = cluster.members
+        revision = (await cluster.client.put("key", "")).header.revision
+        await cluster.client.compact(revision)
+        began_at = trio.current_time()
+        for running_seconds in (20, 40):
+            await trio.sleep(20)
+            await member.stop()
+            member.wall_offset_seconds += step_seconds
+            await member.start()
+            reported = await metric(cluster, "trioetcd_history_seconds")
+            assert running_seconds - reach.POLL_SECONDS <= reported <= trio.current_time() - began_at
+
+
+async def test_a_snapshot_from_a_member_with_a_slower_clock_adds_no_history(autojump_clock, monkeypatch):
+    monkeypatch.setattr(reach, "SAVE_SECONDS", 10)
+    began_at = trio.current_time()
+    async with MemoryCluster(1, snapshot_count=5, snapshot_catchup_entries=2) as cluster:
+        cluster.members[0].wall_offset_seconds = -HOUR
+        await rewrite(cluster.client, 1)
+        await trio.sleep(15)
+        await rewrite(cluster.client, 20)
+        await cluster.add_member(is_learner=True)
+        await cluster.wait_converged()
+        await trio.sleep(2)
+        assert 10 < await metric(cluster, "trioetcd_history_seconds", 1) < trio.current_time() - began_at
+
+
+def test_a_restore_and_a_resync_forget_the_samples():
+    machine = StateMachine.open(engine=(engine := MemoryEngine()))
+    engine.write([(META_HISTORY_REACH, msgpack.packb([[0.0, 1]]))])
+    snapshot = b"".join(write_pairs([(META_HISTORY_REACH, msgpack.packb([[0.0, 7]]))]))
+    engine.write([(id_key(META_STANDBY_SNAPSHOT, 0), snapshot)])
+    assert META_HISTORY_REACH not in dict(resynced_pairs(engine, chunk_count=1, own={}))
+    machine.regroup([Member(1)])
+    assert engine.get(META_HISTORY_REACH) is None
+
+
 class Store:
     written_revision, compact_revision, is_unloaded = 1, -1, False
 
@@ -99,6 +143,24 @@ async def test_history_of_unknown_age_counts_as_old(autojump_clock, nursery):
     assert history.forced == {"old": 1, "wanted": 0}
     history.count_forced(51)
     assert history.forced == {"old": 1, "wanted": 1}
+
+
+async def test_a_crash_loses_little_of_an_idle_stores_reach_and_a_long_stop_raises_no_alert(autojump_clock, nursery):
+    machine = SimpleNamespace(store=Store(), engine=MemoryEngine())
+    first, second = (
+        reach.HistoryReach(machine=machine, retention=PeriodicCompaction(10 * HOUR), wall_seconds=trio.current_time)
+        for _ in range(2)
+    )
+    async with trio.open_nursery() as crashing:
+        await crashing.start(first.run)
+        machine.store.written_revision = 50
+        await trio.sleep(HOUR)
+        crashing.cancel_scope.cancel()
+    await trio.sleep(10 * HOUR)
+    await nursery.start(second.run)
+    assert HOUR - reach.SAVE_SECONDS <= second.seconds() <= HOUR
+    second.count_forced(50)
+    assert second.forced == {"old": 1, "wanted": 0}
 
 
 async def test_few_samples_give_each_age_closely_and_never_too_high(autojump_clock, nursery):

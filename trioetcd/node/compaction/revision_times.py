@@ -24,9 +24,10 @@ type Sample = tuple[float, int]
 """A time on Trio's clock, and a revision."""
 
 
-def load_samples(machine: StateMachine, key: bytes, wall_seconds: float) -> list[Sample]:
-    stored, now = machine.engine.get(key), trio.current_time()
-    return [(now - max(0.0, wall_seconds - at), revision) for at, revision in msgpack.unpackb(stored)] if stored else []
+def stored_samples(machine: StateMachine, key: bytes) -> list[tuple[float, int]]:
+    """Return the samples as they were saved, with Unix times."""
+    stored = machine.engine.get(key)
+    return [(at, revision) for at, revision in msgpack.unpackb(stored)] if stored else []
 
 
 def save_samples(machine: StateMachine, key: bytes, samples: Iterable[Sample], wall_seconds: float) -> None:
@@ -41,7 +42,8 @@ class RevisionTimes:
         self._machine = machine
         self._wall_seconds = wall_seconds
         self._spacing_seconds = spacing_seconds
-        self._samples = deque(load_samples(machine, META_REVISION_TIMES, wall_seconds()))
+        now, wall, stored = trio.current_time(), wall_seconds(), stored_samples(machine, META_REVISION_TIMES)
+        self._samples = deque((now - max(0.0, wall - at), revision) for at, revision in stored)
 
     def sample(self) -> None:
         """Record the current revision, unless it is unchanged or the last sample is very recent."""

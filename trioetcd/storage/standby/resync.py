@@ -1,7 +1,7 @@
 """Builds a standby's next engine from its current one and a snapshot of the source that was staged in it.
 
 The snapshot is an engine stream (`engine/transfer.py`), cut into chunks. It replaces the keys, leases, users and roles.
-The members, alarms, v2 keys and applied position stay.
+The members, alarms, v2 keys and applied position stay. The times of the former revisions are dropped.
 """
 
 import heapq
@@ -22,6 +22,7 @@ from trioetcd.storage.schema import (
     LEASE_PREFIX,
     META_COMPACT_FINISHED,
     META_COMPACT_SCHEDULED,
+    META_HISTORY_REACH,
     META_STANDBY_SNAPSHOT,
     REVISION_PREFIX,
     id_key,
@@ -54,7 +55,7 @@ def resynced_pairs(engine: Reader, *, chunk_count: int, own: dict[bytes, bytes])
 
 def _kept(engine: Reader) -> Pairs:
     start = b""
-    for prefix in sorted((*REPLACED, META_STANDBY_SNAPSHOT)):
+    for prefix in sorted((*REPLACED, META_STANDBY_SNAPSHOT, META_HISTORY_REACH)):
         yield from engine.range(start, prefix)
         start = prefix_end(prefix)
     yield from engine.range(start, None)
