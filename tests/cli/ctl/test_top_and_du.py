@@ -114,7 +114,7 @@ def test_top_shows_how_far_back_the_history_reaches(monkeypatch: pytest.MonkeyPa
     with MemoryServer() as server:
         line = ["top", f"--endpoints={server.endpoints[0]}", "--interval=10ms", "--once"]
         head, row = CliRunner().invoke(main, line).stdout.splitlines()
-    assert row[: head.index("HISTORY") + len("HISTORY")].endswith(f" {shown}")
+    assert row[: head.index("HISTORY") + len("HISTORY")].endswith(f" at least {shown}")
 
 
 def test_top_shows_no_fsync_latency_for_a_member_that_has_synced_nothing() -> None:

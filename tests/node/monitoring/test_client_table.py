@@ -8,6 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.node.auth.auth_calls import log_in, set_up
 from tests.node.limits.limited import limited
 from trioetcd.api import messages as m
+from trioetcd.cli.ctl.top import _client_lines
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.node.monitoring import client_table
 
@@ -42,6 +43,34 @@ async def test_the_table_shows_each_clients_load_with_the_busiest_first(autojump
         }
         assert (second["client"], second["refusals_per_second"], second["limit"]) == ("local", 1, "blocked")
         assert (third["client"], third["watchers"], third["limit"], own["client"]) == ("::1", 1, "", "10.9.9.9")
+
+
+async def test_a_users_row_names_the_host_that_floods_even_if_it_reconnects_for_each_call(autojump_clock, tmp_path):
+    async with limited(tmp_path) as world:
+        await set_up(world.member)
+        alice, root = await log_in(world.member, "alice", "apw"), await log_in(world.member, "root", "rpw")
+        read = m.RangeRequest(key=b"a")
+        quiet = [await world.connect("grpc", f"10.0.0.{number}", alice) for number in (1, 1, 2, 3, 4, 5, 6)]
+        for caller in quiet:
+            await caller.call(read)
+
+        async def load():
+            await trio.sleep(0.1)
+            await quiet[-1].call(read)
+            for _ in range(7):
+                caller = await world.connect("json", "10.0.0.99", alice)
+                await caller.call(read)
+                await caller.close()
+
+        world.nursery.start_soon(load)
+        table = json.loads((await world.get("/clients", (b"Authorization", root.encode()))).body)
+        (row,) = (row for row in table["clients"] if row["client"] == "alice")
+        hosts = [("10.0.0.99", 7, 0), ("10.0.0.6", 1, 1), ("10.0.0.1", 0, 2), ("10.0.0.2", 0, 1), ("10.0.0.3", 0, 1)]
+        assert ([tuple(one.values()) for one in row["hosts"]], row["host_count"]) == (hosts, 7)
+        assert " 10.0.0.99 (7/s) 10.0.0.6 (1/s) +5 " in _client_lines([table | {"errors": []}], is_live=False)[1]
+        for caller in quiet:
+            await caller.close()
+        assert (world.client("alice").hosts, world.member.parts.clients.host_calls) == ({}, None)
 
 
 async def test_the_table_has_only_the_busiest_of_many_clients(autojump_clock, tmp_path):

@@ -4,7 +4,9 @@ The member computes the rates, because only it can rank all of its clients, and 
 during a measurement share it.
 """
 
+from collections import Counter, defaultdict
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 import trio
@@ -15,6 +17,8 @@ from trioetcd.scheduling.fairness.ranking import busiest, load_of
 
 SAMPLE_SECONDS: Final = 1.0
 ROWS_MAX: Final = 100
+HOSTS_MAX: Final = 5
+"""The hosts that are listed for each user."""
 _CLIENTS_PER_ITERATION: Final = 256
 
 type Row = dict[str, Any]
@@ -51,14 +55,18 @@ class ClientTable:
             before[client] = _Counts(dict(client.calls), client.received_bytes, client.sent_bytes, client.refusals)
             if not number % _CLIENTS_PER_ITERATION:
                 await trio.lowlevel.checkpoint()
-        await trio.sleep_until(began_at + SAMPLE_SECONDS)
+        host_calls = clients.host_calls = defaultdict(Counter)
+        try:
+            await trio.sleep_until(began_at + SAMPLE_SECONDS)
+        finally:
+            clients.host_calls = None
         seconds = trio.current_time() - began_at
         rows: list[Row] = []
         count = 0
         for number, client in enumerate(clients.all(), start=1):
             row = _row(client, before.get(client) or _Counts({}), seconds)
             if any(load_of(row)):
-                rows.append(row)
+                rows.append(row | _hosts(client, host_calls[client], seconds) if client.is_user else row)
                 count += 1
             if not number % _CLIENTS_PER_ITERATION:
                 rows = busiest(rows, ROWS_MAX)
@@ -88,4 +96,16 @@ def _row(client: Client, before: _Counts, seconds: float) -> Row:
         "connections": client.connections,
         "busiest_rpc": max(calls, key=calls.__getitem__, default=""),
         "limit": "blocked" if client.is_blocked else "limited" if is_limited else "",
+    }
+
+
+def _hosts(user: Client, calls: Counter[str], seconds: float) -> Row:
+    """List the addresses with the most calls, which may have disconnected since, and then those that are idle."""
+    names = dict.fromkeys([*(name for name, _ in calls.most_common(HOSTS_MAX)), *islice(user.hosts, HOSTS_MAX)])
+    return {
+        "hosts": [
+            {"host": name, "calls_per_second": calls[name] / seconds, "connections": user.hosts.get(name, 0)}
+            for name in islice(names, HOSTS_MAX)
+        ],
+        "host_count": len(user.hosts) + sum(name not in user.hosts for name in calls),
     }

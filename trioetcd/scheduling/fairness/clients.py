@@ -1,6 +1,6 @@
 """The table of a server's clients."""
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict, defaultdict
 from contextlib import AbstractContextManager
 from typing import Final
 from weakref import WeakValueDictionary
@@ -31,6 +31,8 @@ class Clients:
         self.turns: Final = Turns(outbox=outbox)
         self.totals: dict[tuple[str, str], Totals] = {}  # by the kind and name of each entry
         self.limits_error: str | None = None  # None without a limits file, and empty while that file is valid
+        self.host_calls: defaultdict[Client, Counter[str]] | None = None
+        """Each user's calls by address. They are counted only during a measurement, which bounds their memory."""
         self._limits = Limits()
         self._clients: WeakValueDictionary[tuple[str, bool], Client] = WeakValueDictionary()
         self._disconnected: OrderedDict[Client, None] = OrderedDict()  # oldest first
@@ -107,11 +109,15 @@ class Clients:
         if client not in flow.counted_for:
             flow.counted_for.add(client)
             client.connections += 1
+            if client.is_user:
+                client.hosts[flow.address.name] = client.hosts.get(flow.address.name, 0) + 1
             self._disconnected.pop(client, None)
 
     def _leave(self, flow: Flow, client: Client) -> None:
         flow.counted_for.remove(client)
         client.connections -= 1
+        if client.is_user and (left := client.hosts.pop(flow.address.name) - 1):
+            client.hosts[flow.address.name] = left
         if client.allowance is not None:
             client.allowance.leave(flow)
         if not client.connections:

@@ -51,6 +51,7 @@ class Client:
         self.calls: Final[defaultdict[str, int]] = defaultdict(int)  # by RPC, including refused calls
         self.received_bytes = self.sent_bytes = 0
         self.connections = self.watchers = self.waiting = 0  # current counts
+        self.hosts: Final[dict[str, int]] = {}  # a user's connections, by address
         self.refusals = 0
         self.refused_at = float("-inf")
         self.streams: Final[dict[OpenStream, None]] = {}  # ordered, so that simulations are repeatable

@@ -6,9 +6,15 @@ import { explanationOf } from "./errors.js";
 
 const INTERVAL_MS = 1000;
 
+function hostsOf({ hosts = [], host_count: all = 0 }) {
+  const lines = hosts.map(({ host, calls_per_second: rate }) => (all > 1 ? `${host} (${count(rate)}/s)` : host));
+  return [...lines, ...(all > hosts.length ? [`and ${count(all - hosts.length)} more`] : [])].join("\n");
+}
+
 const COLUMNS = [
   ["Client", (row) => row.client],
   ["Kind", (row) => row.kind],
+  ["Hosts", hostsOf],
   ["Calls/s", (row) => count(row.calls_per_second)],
   ["Waiting", (row) => count(row.waiting)],
   ["Refused/s", (row) => count(row.refusals_per_second)],
