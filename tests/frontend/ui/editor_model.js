@@ -7,7 +7,7 @@ import { Editor, versionOf } from "./editor.js";
 
 const STEPS = 300;
 const KEYS = ["a", "b"];
-const VALUES = ['{"name": "web", "port": 80}', "a\r\nb\r\n\r\n", "a\n\r\n\nb\r\n", "", "é\tx", "\0\r\u0001"];
+const VALUES = ['{"name": "web", "port": 80}', "a\r\nb\r\n\r\n", "a\n\r\n\nb\r\n", "", "é\tx", "\0\r\u0001", "one \u0001 control"];
 const encode = (text) => Buffer.from(text).toString("base64");
 const decode = (data = "") => Buffer.from(data, "base64").toString();
 const textOf = (bytes) => Buffer.from(bytes).toString();
@@ -172,12 +172,13 @@ async function run(seed) {
     () => click("save"),
     () => click("save"),
     () => tab.editor.hasConflict && click("overwrite", [String(tab.editor.theirs?.revision ?? 0)]),
+    () => tab.editor.question?.action === "create" && click("confirm"),
     () => tab.editor.review(),
     () => tab.editor.select(choose(["text", "text", "hex", "json"])),
     () => tab.editor.rename(choose(KEYS)),
     () => {
       tab.editor.askToDelete();
-      return tab.editor.question && click("confirm", tab.seen, true);
+      return tab.editor.question?.action === "delete" && click("confirm", tab.seen, true);
     },
     () => {
       if (random(3) || tab.isPending) return;

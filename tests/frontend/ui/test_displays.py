@@ -47,7 +47,9 @@ async def test_the_page_of_a_frozen_member_looks_old(server: Server, tmp_path) -
 
 
 async def test_a_card_shows_how_far_back_the_history_reaches(server: Server, tmp_path) -> None:
-    seconds = "Number(document.querySelector('.member dl').innerText.match(/History reaches back\\s+(\\d+) s/)?.[1])"
+    seconds = (
+        "Number(document.querySelector('.member dl').innerText.match(/History reaches back\\s+at least (\\d+) s/)?.[1])"
+    )
     async with dashboard(server, tmp_path, "cluster") as page:
         await page.wait(f"{seconds} >= 5")
         put(server, "key", "first")

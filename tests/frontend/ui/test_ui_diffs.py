@@ -86,6 +86,10 @@ async def test_marks_stay_small_in_other_shapes_of_text(server: Server, tmp_path
         ('{\n  "a": 1 \n}', '{\n  "a": 1\n}'),
         ("a\r\nb", "a\nb"),
         ("<i>👩🏽‍💻</i>", "<i>👩🏽‍🔬</i>"),
+        ("a b", "a\u00a0b"),
+        ("on", "on\u200b"),
+        ("  a", "\ta"),
+        ("caf\u00e9", "cafe\u0301"),
     ]
     async with dashboard(server, tmp_path, "cluster") as page:
         await says(page, "The member is up", "#state")
@@ -98,7 +102,12 @@ async def test_marks_stay_small_in_other_shapes_of_text(server: Server, tmp_path
             [[" "], []],
             [["␍"], []],
             [["👩🏽‍💻"], ["👩🏽‍🔬"]],
+            [[" "], ["U+00A0"]],
+            [[], ["U+200B"]],
+            [["  "], ["09"]],
+            [["caf\u00e9"], ["cafe\u0301"]],
         ]
+        assert "different Unicode characters" in found[-1][2][0]
         assert "formatted differently" in found[2][2][0]
         assert found[3][2] == ["The values differ only in the formatting of their JSON."]
         assert await page.value(LONGER_THAN_NEEDED) == []

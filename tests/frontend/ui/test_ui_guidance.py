@@ -1,5 +1,6 @@
 """The dashboard shows the result of an action where the user can see it, and says what to do next."""
 
+import base64
 import json
 import shlex
 from collections.abc import Iterator
@@ -17,11 +18,13 @@ from tests.frontend.ui.dashboard import (
     dashboard,
     enable_auth,
     fill,
+    find,
     go,
     link,
     lists,
     log_in,
     picture,
+    replace,
     says,
     shows,
     stored,
@@ -29,9 +32,10 @@ from tests.frontend.ui.dashboard import (
 )
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import b64, call, put
+from trioetcd.api import messages as m
 from trioetcd.api.errors import ErrorKind
 from trioetcd.cli import main
-from trioetcd.client import connect
+from trioetcd.client import blocking
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -60,17 +64,15 @@ REFUSE = """{
         url.endsWith("kv/txn") ? Response.json({ message: %s }, { status: 503 }) : working(url, options);
 }"""
 
-# The start revisions of the searches for a deletion, each of which makes the member read all later revisions.
-SEARCHES = (
-    r"""sent.filter((one) => one.includes("NOPUT")).map((one) => Number(one.match(/start_revision\D+(\d+)/)[1]))"""
-)
 RETURN_TO_TAB = "document.dispatchEvent(new Event('visibilitychange'))"
 
 
 @pytest.fixture
 def server(tmp_path) -> Iterator[Server]:
     chromium()  # Skips the test before the member starts.
-    member = lone_member("trioetcd", tmp_path, extra=["--enable-ui", "--bcrypt-cost=4"])
+    member = lone_member(
+        "trioetcd", tmp_path, extra=["--enable-ui", "--bcrypt-cost=4", "--quota-alarm-auto-disarm=false"]
+    )
     with running(member):
         yield member
 
@@ -123,7 +125,7 @@ async def test_a_deleted_key_has_its_history_and_names_undo(server: Server, tmp_
     put(server, "other", "later")
     if is_compacted:
         call(server, "/v3/kv/compaction", {"revision": revisions[1]})
-    expected = "deleted,second" if is_compacted else "deleted,second,first"
+    expected = "deleted,second" if is_compacted else "deleted,second,first,deleted,earlier life"
     async with dashboard(server, tmp_path, "keys?key=gone") as page:
         await page.wait(f"{texts('.history li > :nth-child(2)')}.join() === {expected!r}")
         await picture(page, f"deleted-{is_compacted}")
@@ -138,40 +140,87 @@ async def test_a_deleted_key_has_its_history_and_names_undo(server: Server, tmp_
     assert stored(server, "gone") == "second"
 
 
-async def add_revisions(server: Server, count: int) -> None:
-    async def write(numbers: range) -> None:
-        for _ in numbers:
-            await client.put("other", "")
+async def test_a_key_that_was_created_again_shows_its_earlier_history(server: Server, tmp_path) -> None:
+    for value in "abcde":
+        put(server, "again", value)
+        call(server, "/v3/kv/deleterange", {"key": b64("again")})
+    put(server, "again", "f")
+    put(server, "again", "g")
+    async with dashboard(server, tmp_path, "keys?key=again") as page:
+        await page.click(link("Show older"))
+        expected = "g," + ",deleted,".join("fedcba")
+        await page.wait(f"{texts('.history li > :nth-child(2)')}.join() === {expected!r} && !{link('Show older')}")
+        assert await page.value("sent.filter((one) => one.includes('v3/watch'))") == []  # it would read all history
 
-    async with connect([server.client_url]) as client, trio.open_nursery() as nursery:
-        for first in range(100):
-            nursery.start_soon(write, range(first, count, 100))
+
+async def test_a_deleted_key_is_found_by_its_name(server: Server, tmp_path) -> None:
+    for key in ("app/config", "app/config2", "app/other", "old/only"):
+        put(server, key, f"of {key}")
+    for key in ("app/config", "old/only"):
+        call(server, "/v3/kv/deleterange", {"key": b64(key)})
+    gone = f"{texts('.gone a')}.join()"
+    async with dashboard(server, tmp_path, "keys?prefix=old/") as page:
+        await page.wait(f"{gone} === 'old/only'")
+        await find(page, "app/config", "prefix")
+        await page.wait(f"{gone} === 'app/config'")
+        await lists(page, ["app/config2"])
+        await go(page, "keys?search=CONF")
+        await page.wait(f"{gone} === 'app/config'")
+        for key in ("app/other", "app/config2"):
+            call(server, "/v3/kv/deleterange", {"key": b64(key)})
+        await page.wait(f"{gone} === 'app/config,app/config2'")
+        await page.click("document.querySelector('.gone a')")
+        await says(page, "of app/config", ".history")
+        await picture(page, "deleted-found")
+        put(server, "app/config", "back")
+        await page.wait(f"{gone} === 'app/config2'")
 
 
-async def test_a_long_history_is_searched_only_on_request_and_only_once(server: Server, tmp_path) -> None:
+async def test_an_empty_key_is_created_only_after_a_confirmation(server: Server, tmp_path) -> None:
     put(server, "gone", "old")
-    call(server, "/v3/kv/deleterange", {"key": b64("gone")})
-    await add_revisions(server, 10_100)
-    now = put(server, "other", "")
-    listed = f"{texts('.history li > :nth-child(2)')}.join()"
+    writes = "sent.filter((one) => one.includes('request_put')).length"
     async with dashboard(server, tmp_path, "keys?key=gone") as page:
-        await page.wait(f"{SEARCHES}.length")
-        assert await page.value(SEARCHES) == [now - 10_000 + 1]
-        await says(page, "have not been searched", ".past")
-        await picture(page, "deleted-long-ago")
-        await page.click(link("Search"))
-        await page.wait(f"{listed} === 'deleted,old'")
+        await page.click(link("Delete"))
+        await page.click(link("Confirm delete"))
+        await says(page, "Deleted.")
+        await page.click(SAVE, times=2)
+        assert await page.value(writes) == 0
+        await says(page, "The value is empty", ".question")
+        await page.click(link("New key"))
+        await fill(page, "fresh", NAME)
+        await page.press("Enter")
+        assert await page.value(f"[document.activeElement.id, {writes}]") == ["value", 0]
+        await page.click(SAVE)
+        await page.click(link("Create an empty key"))
+        await says(page, "Saved.")
+    assert (stored(server, "gone"), stored(server, "fresh")) == (None, "")
 
-        put(server, "other", "")
-        await page.value(f"sent.length = 0; {RETURN_TO_TAB}")
-        await page.wait(f"{SEARCHES}.length")
-        put(server, "gone", "new")
-        await page.wait(f"{listed} === 'new,deleted,old'")
-        assert await page.value(SEARCHES) == [now + 1]
 
-        await go(page, "keys?key=never")
-        await page.click(link("Search"))
-        await says(page, "has no deletion", ".past")
+async def test_a_value_with_an_invalid_byte_is_read_as_text_and_edited_in_hexadecimal(server: Server, tmp_path) -> None:
+    for value in (b"caf\xe8 au lait", b"caf\xe9 au lait"):
+        call(server, "/v3/kv/put", {"key": b64("latin"), "value": base64.b64encode(value).decode()})
+    async with dashboard(server, tmp_path, "keys?key=latin") as page:
+        await shows(page, escaped := "caf\u2039E9\u203a au lait")
+        await says(page, "Select Hex to edit", ".limit")
+        await says(page, escaped, ".preview")
+        await page.click(link("Diff"))
+        await says(page, escaped, ".diff ins")
+        await picture(page, "invalid-byte")
+        assert await page.value(f"{VALUE}.readOnly")
+        await page.click("document.querySelector('[value=hex]')")
+        await replace(page, "e9", "c3 a9")
+        await page.click(SAVE)
+        await says(page, "Saved.")
+    assert stored(server, "latin") == "café au lait"
+
+
+async def test_the_header_is_not_green_during_an_alarm(server: Server, tmp_path) -> None:
+    member = call(server, "/v3/maintenance/status", {})["header"]["member_id"]
+    call(server, "/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": member, "alarm": "NOSPACE"})
+    async with dashboard(server, tmp_path, "cluster") as page:
+        await says(page, "writes are rejected", "#notices")
+        state = await page.value("[state.className, state.textContent]")
+        assert state == ["state bad", "NOSPACE alarm: writes are rejected"]
 
 
 async def test_a_missing_key_shows_a_deletion_that_the_tab_missed(server: Server, tmp_path) -> None:
@@ -186,12 +235,19 @@ async def test_a_missing_key_shows_a_deletion_that_the_tab_missed(server: Server
         put(server, "gone", "missed")
         call(server, "/v3/kv/deleterange", {"key": b64("gone")})
         await page.value(f"document.hidden = false; {RETURN_TO_TAB}")
-        await page.wait(f"{listed} === 'deleted,missed'")
+        await page.wait(f"{listed} === 'deleted,missed,deleted,old'")
 
 
-async def test_a_user_with_one_prefix_lands_in_it(server: Server, tmp_path) -> None:
-    put(server, "app/name", "shop")
+async def test_a_reader_with_nested_permissions_lands_in_the_outer_prefix(server: Server, tmp_path) -> None:
+    for key in ("app/name", "app/gone"):
+        put(server, key, "shop")
+    call(server, "/v3/kv/deleterange", {"key": b64("app/gone")})
+    call(server, "/v3/auth/role/add", {"name": "inner"})
+    for key, end in (("app/", "app0"), ("app/name", ""), ("app/x/", "app/x0")):
+        call(server, "/v3/auth/role/grant", {"name": "inner", "perm": {"key": b64(key), "range_end": b64(end)}})
     enable_auth(server)
+    with blocking.connect(server.client_url, credentials=("root", "r")) as root:
+        root.call(m.AuthUserGrantRoleRequest(user="ann", role="inner"))
     record = "window.wasRefused ||= Boolean(document.querySelector('.problem:not([hidden])'))"
     async with dashboard(server, tmp_path, "keys") as page:
         await page.wait("document.querySelector('.login')")
@@ -202,6 +258,9 @@ async def test_a_user_with_one_prefix_lands_in_it(server: Server, tmp_path) -> N
         assert not await page.value(record)
         await go(page, "keys?key=app/name")
         await page.wait("location.hash === '#/keys?prefix=app%2F&key=app%2Fname'")
+        await go(page, "keys?prefix=app/&key=app/gone")
+        await says(page, "shop", ".history")
+        assert await page.value("main.innerText.match(/New key|Sav(e|ing)|Edit|undo/g)") is None
         await go(page, "keys?prefix=other/")
         await says(page, "You can read:", ".problem")
 

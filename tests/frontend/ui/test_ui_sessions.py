@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.frontend.ui.browser import Page, chromium
+from tests.frontend.ui.browser import Page, another_window, chromium
 from tests.frontend.ui.dashboard import (
     dashboard,
     enable_auth,
@@ -134,3 +134,57 @@ async def test_the_back_button_does_not_revive_the_page_of_an_earlier_user(serve
         await page.wait("'check' in window")  # only the cached document has it
         await says(page, "Log out ann", "#logout")
         assert await page.value("check()") == []
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+async def test_a_logout_ends_the_session_of_a_copied_tab(server: Server, tmp_path, is_open: bool) -> None:
+    """A tab that is closed or discarded hears of nothing, and gets its `sessionStorage` back."""
+    enable_auth(server)
+    async with dashboard(server, tmp_path, "keys") as page, another_window(page) as copy:
+        await log_in(page, "root", "r")
+        await copy.open(f"{server.client_url}/version")
+        await copy.wait("location.pathname === '/version'")
+        await copy.value(f"void Object.assign(sessionStorage, {await page.value('JSON.stringify(sessionStorage)')})")
+        if is_open:
+            await copy.open(f"{server.client_url}/ui/#/keys?key=secret-key")
+            await shows(copy, "secret-value")
+        await page.click(link("Log out"))
+        await log_in(page, "ann", "a")
+        if not is_open:
+            await copy.open(f"{server.client_url}/ui/#/keys")
+        await copy.wait("document.querySelector('.login, .keys a')")
+        await says(copy, "You have logged out.", ".login")
+        assert await copy.value(RECORD) == []
+        await go(page, "keys?prefix=app/")
+        await lists(page, ["app/name"])
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+async def test_back_shows_the_names_of_keys_only_to_the_user_who_opened_them(
+    server: Server, tmp_path, reloads: bool
+) -> None:
+    async def travel(steps: int) -> None:
+        await page.value(f"history.go({steps}); new Promise((done) => onpopstate = () => setTimeout(done))")
+
+    enable_auth(server)
+    async with dashboard(server, tmp_path, "keys?search=secret") as page:
+        await log_in(page, "root", "r")
+        await page.click(link("secret-key"))
+        await go(page, "keys?prefix=secret-folder/")
+        await page.click(link("Log out"))
+        await page.value(RECORD)
+        await travel(-1)
+        await log_in(page, "ann", "a")
+        assert await page.value("check()") == []
+        if reloads:
+            await page.send("Page.reload")
+            await page.wait("!('check' in window) && document.querySelector('.keys a')")
+            await page.value(RECORD)
+        for steps in (-1, 1):
+            await travel(steps)
+            await lists(page, ["app/name"])
+        assert await page.value("check()") == []
+        await page.click(link("Log out"))
+        await log_in(page, "root", "r")
+        await travel(1)
+        await page.wait("prefix.value === 'secret-folder/'")

@@ -1,6 +1,7 @@
-"""Serves the dashboard's static files and the cluster overview."""
+"""Serves the dashboard's static files, the cluster overview and the queries."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
@@ -10,12 +11,16 @@ from trioetcd.frontend.http.response_headers import JSON, TEXT, Cors
 from trioetcd.frontend.http.routes import Fixed, Route
 from trioetcd.frontend.http.unary import ErrorHeaders
 from trioetcd.frontend.metadata import call_context
+from trioetcd.frontend.ui.queries import read_deletions, serve_query
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection, prepare_head
 from trioetcd.node.calls import CallContext
+from trioetcd.node.monitoring.member_view import MemberView
 from trioetcd.util import json_text
 
 PATH: Final = "/ui/"
 _GET: Final = frozenset({"GET"})
+_POST: Final = frozenset({"POST"})
+_QUERIES: Final = {"deletions": read_deletions}
 _TYPES: Final = {
     ".html": b"text/html; charset=utf-8",
     ".css": b"text/css; charset=utf-8",
@@ -59,33 +64,37 @@ class StaticFiles:
             await connection.respond_prepared(file.head, file.body)
 
 
-class OverviewPage:
-    """Serves the cluster overview as JSON. Requires a token if authentication is enabled."""
+class JsonPage:
+    """Serves the result of `read` as JSON. That function checks the caller's permissions."""
 
     is_stream = False
 
-    def __init__(self, overview: GetOverview) -> None:
-        self._overview = overview
+    def __init__(self, read: Callable[[ServerConnection, CallContext], Awaitable[object]]) -> None:
+        self._read = read
         self._ok = prepare_head(200, (*JSON, *_SECURITY_HEADERS))
         self._errors = ErrorHeaders(Cors(()))
 
     async def handle(self, connection: ServerConnection, request: Request, anonymous: CallContext) -> None:
         try:
-            overview = await self._overview(call_context(request.headers, anonymous))
+            result = await self._read(connection, call_context(request.headers, anonymous))
         except ApiError as error:
             head = self._errors.of(error).prepared(request.headers)
             await connection.respond_prepared(head, encode_unary_error(error))
         else:
-            await connection.respond_prepared(self._ok, json_text.dumps(overview))
+            await connection.respond_prepared(self._ok, json_text.dumps(result))
 
 
-def ui_routes(*, overview: GetOverview) -> dict[str, Route]:
+def ui_routes(*, overview: GetOverview, member: MemberView) -> dict[str, Route]:
     # The router's own redirect is absolute, so it would drop the path prefix of a reverse proxy.
     redirect = Fixed(Cors(()), 307, ((b"Location", b"ui/"),), b"")
     return {
         PATH.removesuffix("/"): Route(redirect, frozenset()),
         PATH: Route(StaticFiles(), _GET, b"GET"),
-        PATH + "overview": Route(OverviewPage(overview), _GET, b"GET"),
+        PATH + "overview": Route(JsonPage(lambda _, context: overview(context)), _GET, b"GET"),
+        **{
+            PATH + name: Route(JsonPage(partial(serve_query, read, member)), _POST, b"POST")
+            for name, read in _QUERIES.items()
+        },
     }
 
 

@@ -17,3 +17,21 @@ export function parseAddress(hash) {
   const [, view, query] = hash.match(/^#?\/?([^?]*)\??(.*)/s);
   return [view, new Map(query.split("&").map((pair) => pair.match(/([^=]*)=?(.*)/s).slice(1).map(decode)))];
 }
+
+/** The user who may continue a session of `user`. Root can read everything that an anonymous user could. */
+export const heirOf = (user) => user || "root";
+
+/**
+ * Show the values of the current history entry only to the user who visited it. Return whether the address changed.
+ *
+ * A page cannot delete the entries that Back leads to, so each one records its user. `user` is "" without
+ * authentication, and undefined while it is unknown.
+ */
+export function guardAddress(user) {
+  const { owner = user, address = location.hash } = history.state ?? {};
+  if (owner === undefined) return false;
+  const before = location.hash;
+  if (user === "" || user === heirOf(owner)) history.replaceState({ owner: user }, "", address || null);
+  else history.replaceState({ owner, address }, "", address.split("?")[0] || null);
+  return location.hash !== before;
+}

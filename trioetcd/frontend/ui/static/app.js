@@ -3,8 +3,8 @@
 // Everything that a user has read is held by the views of their session. They are discarded when the session ends, so a
 // late response can only reach elements that are no longer in the page.
 
-import { parseAddress } from "./address.js";
-import { ApiError, hasToken, isDenied, login, logout, ownMember } from "./api.js";
+import { guardAddress, heirOf, parseAddress } from "./address.js";
+import { ApiError, forgetToken, hasToken, isDenied, isLoggedOut, login, logout, ownMember } from "./api.js";
 import { ClientsView } from "./clients.js";
 import { ClusterView, certificateNotice, lostQuorum, quorumNotice, standbyNotice, summary } from "./cluster.js";
 import { duration, h, setText } from "./dom.js";
@@ -19,7 +19,7 @@ const NO_VIEW = { title: "Not found", element: h("p", { class: "panel" }, "There
 const main = find("main");
 let views = null; // those of the current session, if there is one
 let user; // the session's user according to its overviews, which is "" without authentication
-let suspended = null; // { user, editors, address } of the last session, until the next user is known
+let suspended = null; // { user, editors } of the last session, until the next user is known
 let showing = null; // an AbortController for the current view's requests
 let polling = null; // an AbortController for the overview's requests
 let updatedAt = null; // when the last overview arrived
@@ -38,9 +38,12 @@ function memoryNotice(cluster) {
 
 const LEARNER = "This member is a learner, which serves no keys, leases or logins. Use the dashboard of a voting member.";
 
+const LOGGED_OUT = "You have logged out.";
+
 const CERTIFICATE_HINT = " A client certificate logs you in if it names an existing user and the member runs with --ui-cert-auth.";
 
 function show() {
+  guardAddress(user);
   const [path, query] = parseAddress(location.hash);
   const name = path || "cluster";
   for (const link of document.querySelectorAll("nav a")) {
@@ -107,8 +110,10 @@ function onOverview(cluster, error) {
     endSession();
     return begin();
   }
+  const isFirst = user === undefined;
   user = cluster.user;
   if (!views) startSession(cluster);
+  else if (isFirst) guardAddress(user);
   updatedAt = Date.now();
   main.classList.remove("stale");
   main.classList.toggle("no-quorum", Boolean(lostQuorum(cluster)));
@@ -131,22 +136,12 @@ function onOverview(cluster, error) {
   views.keys.update(cluster);
 }
 
-/** The user who may continue a session's edits. Root can read everything that an anonymous user could. */
-const heirOf = (session) => session.user || "root";
-
-const viewAddress = () => location.hash.split("?")[0] || "#/"; // without the names of keys
-
 /** Create the views. Only the same user gets back a suspended session, unless there is no authentication to hide anything. */
 function startSession(cluster) {
   views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
-  const isResumed = suspended && (!cluster.auth || cluster.user === heirOf(suspended));
+  const isResumed = suspended && (!cluster.auth || cluster.user === heirOf(suspended.user));
   const isEditLost = !isResumed && suspended?.editors.some((editor) => editor.isEdited);
-  if (isResumed) {
-    views.keys.pane.adopt(suspended.editors);
-    if (suspended.address.split("?")[0] === location.hash) history.replaceState(null, "", suspended.address);
-  } else if (suspended?.address === location.hash) {
-    history.replaceState(null, "", viewAddress());
-  }
+  if (isResumed) views.keys.pane.adopt(suspended.editors);
   suspended = null;
   show();
   // A client certificate changes the user without the login form, which would have warned of this.
@@ -159,7 +154,7 @@ function endSession() {
   polling?.abort();
   if (user !== undefined) {
     views.keys.pane.leave();
-    suspended = { user, editors: views.keys.pane.unfinished, address: location.hash };
+    suspended = { user, editors: views.keys.pane.unfinished };
   }
   [views, user, updatedAt, elsewhere] = [null, undefined, null, []];
   main.replaceChildren();
@@ -176,12 +171,13 @@ function startPolling() {
   poll(onOverview, polling.signal);
 }
 
-/** After another session, the views wait for the first overview, which names the user. */
+/** After another session, or at an address that one has visited, the views wait for the overview that names the user. */
 function begin() {
   isAsking = false;
   main.replaceChildren();
   setState("", "Connecting…");
-  if (!suspended) startSession();
+  guardAddress(user);
+  if (!suspended && !history.state) startSession();
   startPolling();
 }
 
@@ -193,14 +189,15 @@ function whyLoginFailed(error) {
   return `Could not log in: ${explanationOf(error)}`;
 }
 
-const onRejected = (error) => askToLogIn(whySessionEnded(error, { hadToken: hasToken(), wasAnonymous: user === "" }));
+const onRejected = (error) =>
+  askToLogIn(isLoggedOut() ? LOGGED_OUT : whySessionEnded(error, { hadToken: hasToken(), wasAnonymous: user === "" }));
 
 function askToLogIn(reason) {
   if (isAsking) return;
   isAsking = true;
-  logout();
+  forgetToken();
   endSession();
-  if (suspended?.address === location.hash) history.replaceState(null, "", viewAddress());
+  guardAddress(user);
   startPolling();
   const name = h("input", { id: "user", autocomplete: "username", required: true });
   const password = h("input", { id: "password", type: "password", autocomplete: "current-password", required: true });
@@ -223,7 +220,7 @@ function askToLogIn(reason) {
   } },
   h("h2", {}, "Log in"), reason ? h("p", { role: "status" }, reason) : null,
   h("p", {}, "Authentication is required.", location.protocol === "https:" ? CERTIFICATE_HINT : ""),
-  suspended?.editors.length ? h("p", {}, `Your unsaved edits are kept only if you log in as ${heirOf(suspended)}.`) : null,
+  suspended?.editors.length ? h("p", {}, `Your unsaved edits are kept only if you log in as ${heirOf(suspended.user)}.`) : null,
   h("div", { class: "field" }, h("label", { for: "user" }, "User"), name),
   h("div", { class: "field" }, h("label", { for: "password" }, "Password"), password),
   failure, submit);
@@ -244,7 +241,11 @@ setTheme(localStorage.getItem("trioetcd-theme") ?? "auto");
 find("theme").addEventListener("click", () => {
   setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]);
 });
-find("logout").addEventListener("click", () => askToLogIn("You have logged out."));
+find("logout").addEventListener("click", () => {
+  logout();
+  askToLogIn(LOGGED_OUT);
+});
+window.addEventListener("storage", () => isLoggedOut() && askToLogIn(LOGGED_OUT));
 find("skip").addEventListener("click", (event) => {
   event.preventDefault();
   main.focus();
@@ -254,6 +255,8 @@ window.addEventListener("login-needed", ({ detail: error }) => onRejected(error)
 window.addEventListener("pagehide", endSession);
 window.addEventListener("pageshow", ({ persisted }) => persisted && begin());
 window.addEventListener("hashchange", show);
+// Two entries can have the same visible address, and then there is no "hashchange".
+window.addEventListener("popstate", () => guardAddress(user) && show());
 window.addEventListener("beforeunload", (event) => {
   const editors = views?.keys.pane.unfinished ?? suspended?.editors ?? [];
   if (editors.some((editor) => editor.isEdited)) event.preventDefault(); // the browser asks for confirmation

@@ -37,11 +37,24 @@ function decodeOne(bytes) {
   }
 }
 
-/** Decode a value, or return null if a text area would alter it (control bytes, or a carriage return that ends no line). */
+// What a text area would alter: control characters, a carriage return that ends no line, and bytes that are not UTF-8.
+const UNTYPABLE = /[\0-\x08\v\f\u000e-\u001f\u007f-\u009f\p{Cs}]|\r(?!\n)/gu;
+
+/** Decode a value, or return null if a text area would alter it. */
 export function asText(bytes) {
   const text = decodeOne(bytes);
-  return text === null || /[\0-\b\v\f\u000e-\u001f\u007f-\u009f]|\r(?!\n)/.test(text) ? null : text;
+  return text === null || text.search(UNTYPABLE) >= 0 ? null : text;
 }
+
+/** Decode a value as `nameOf` does, or return null if more than one character and more than a tenth of it are not text. */
+export function asReadable(bytes) {
+  const text = nameOf(bytes);
+  const readable = text.replace(UNTYPABLE, "").length;
+  return text.length - readable <= Math.max(Math.min(1, readable), text.length / 10) ? text : null;
+}
+
+/** Write the bytes that a text area would alter in hexadecimal, as in `caf‹E9›`. This cannot be reversed. */
+export const escaped = (text) => text.replace(UNTYPABLE, (character) => `‹${toHex(fromName(character)).toUpperCase()}›`);
 
 /**
  * Put back the line ends of `before`, which a text area reports as "\n". The lines that the edit added get `lineEnd`.
@@ -75,8 +88,9 @@ export function toHex(bytes) {
 
 /** The start of a value, as text or else in hexadecimal. */
 export function preview(bytes) {
-  const text = asText(bytes);
-  return { text: (text ?? toHex(bytes.subarray(0, PREVIEW_CHARACTERS))).slice(0, PREVIEW_CHARACTERS), isBinary: text === null };
+  const text = asReadable(bytes.subarray(0, 4 * PREVIEW_CHARACTERS + 4)); // a character that this cuts is not shown
+  const shown = text === null ? toHex(bytes.subarray(0, PREVIEW_CHARACTERS)) : escaped(text);
+  return { text: Array.from(shown).slice(0, PREVIEW_CHARACTERS).join(""), isBinary: text === null };
 }
 
 /** The inverse of `toHex`. Throws on invalid input. */

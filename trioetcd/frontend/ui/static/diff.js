@@ -1,8 +1,9 @@
 // A comparison of two values, line by line, and then word by word within each changed line.
 
-import { asText, toHex } from "./bytes.js";
+import { asReadable, escaped, toHex } from "./bytes.js";
 import { directionOf, h, plural } from "./dom.js";
 import { indentJson, isJson } from "./json.js";
+import { markedValue } from "./names.js";
 
 // A region that takes more steps to align is shown as one removal and one addition.
 const STEPS_MAX = 8_000_000;
@@ -104,7 +105,7 @@ const endsOf = (text) => (text.length > 4 * CONTEXT_CHARACTERS ? startOf(text) +
 /** The nodes of a line. The unchanged parts of a long one are shortened, or they would push the changes out of view. */
 function nodesOf(sign, line, counterpart) {
   if (sign === " ") return [startOf(line.replace("\r", ""))];
-  if (counterpart === undefined) return [line.replace("\r", "␍")];
+  if (counterpart === undefined) return markedValue(line.replace("\r", "␍"));
   const [a, b] = (sign === "-" ? [line, counterpart] : [counterpart, line]).map((text) => text.replace("\r", "␍").match(WORD) ?? []);
   const runs = []; // the other side's runs stay in the list, so that their places keep some context
   for (const [kind, word] of diffLines(a, b, Math.min(STEPS_MAX, STEPS_PER_WORD * (a.length + b.length)))) {
@@ -112,7 +113,7 @@ function nodesOf(sign, line, counterpart) {
     else runs.push({ kind, text: word });
   }
   return runs.map(({ kind, text }, at) => {
-    if (kind !== " ") return kind === sign ? h("b", {}, text) : "";
+    if (kind !== " ") return kind === sign ? h("b", {}, ...markedValue(text, true)) : "";
     return (at === 0 ? endOf : at === runs.length - 1 ? startOf : endsOf)(text);
   });
 }
@@ -121,11 +122,14 @@ const note = (text) => h("div", { class: "hint" }, text);
 
 /** Render the changes between two byte arrays, with a few lines of context. */
 export function renderDiff(before, after) {
-  const decoded = [before, after].map(asText);
-  const texts = decoded.includes(null) ? [before, after].map(toHex) : decoded;
+  const decoded = [before, after].map(asReadable);
+  const shown = decoded.includes(null) ? null : decoded.map(escaped);
+  // An escaped byte looks like the text that stands for it.
+  const texts = shown && (shown[0] !== shown[1] || decoded[0] === decoded[1]) ? shown : [before, after].map(toHex);
   const indented = reindented(texts);
   let elements = elementsOf(indented ?? texts);
   if (!elements.length) elements = [note(indented ? "The values differ only in the formatting of their JSON." : "The values are identical.")];
+  else if (texts[0].normalize() === texts[1].normalize()) elements.unshift(note("The values look the same, but compose their letters from different Unicode characters."));
   else if (indented) elements.unshift(note("Both values are shown indented, because their JSON is formatted differently."));
   return h("div", { class: "diff", tabIndex: 0 }, ...elements);
 }

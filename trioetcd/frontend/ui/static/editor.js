@@ -3,7 +3,7 @@
 // A version is an object from `versionOf`, null if the key does not exist, or undefined if that is not known.
 // Every write is conditional on a version that was displayed: `base` for Save and Delete, and `theirs` for Overwrite.
 
-import { asText, compare, fromBase64, fromName, fromText, keepLineEnds, parseHex, toBase64, toHex } from "./bytes.js";
+import { asReadable, asText, compare, escaped, fromBase64, fromName, fromText, keepLineEnds, nameOf, parseHex, toBase64, toHex } from "./bytes.js";
 import { explanationOf } from "./errors.js";
 import { compactJson, indentJson, isJson } from "./json.js";
 
@@ -21,9 +21,13 @@ const isEqual = (one, other) => Boolean(one && other) && compare(one, other) ===
 // A restored cluster can reuse a revision for another value.
 const isSame = (one, other) => one === other || (one?.revision === other?.revision && isEqual(one?.bytes, other?.bytes));
 
-/** Display bytes in the wanted format, or else in one that can represent them. */
+const escapedDraft = (text, bytes) => ({ format: "text", text: escaped(text), bytes, isEscaped: true });
+
+/** Display bytes in the wanted format, or else in one that can represent them. Escaped text is only for reading. */
 function draftOf(bytes, wanted) {
   const text = asText(bytes);
+  const readable = text === null && wanted !== "hex" ? asReadable(bytes) : null;
+  if (readable !== null) return escapedDraft(readable, bytes);
   if (text === null || wanted === "hex") return { format: "hex", text: toHex(bytes), bytes };
   if (wanted === "json" && isJson(text)) return { format: "json", text: indentJson(text), bytes };
   return { format: "text", text, bytes };
@@ -40,7 +44,7 @@ export class Editor {
     this.request = null; // "Saving…" or "Deleting…" while a write is in flight
     this.unconfirmed = []; // the values of the saves since `base` whose responses were lost
     this.theirs = undefined; // the conflicting version on display; only the user replaces it with a newer one
-    this.question = null; // { action: "delete" | "restore", version } until the user confirms it
+    this.question = null; // { action: "delete" | "restore" | "create", version } until the user confirms it
     this.note = null; // [severity, text] about the last action or change
     this.problem = null; // why `latest` may be out of date
     this.wanted = "text"; // the format that the user selected
@@ -69,7 +73,7 @@ export class Editor {
   }
 
   get canType() {
-    return this.base !== undefined && this.draft.format !== "json" && !(this.isNew && this.request);
+    return this.base !== undefined && this.draft.format !== "json" && !this.draft.isEscaped && !(this.isNew && this.request);
   }
 
   get canSave() {
@@ -93,7 +97,7 @@ export class Editor {
     if (this.base === undefined) return ["", "Loading…"];
     const [severity, text] = this.isEdited ? ["warn", "Unsaved changes."] : this.note ?? ["", ""];
     if (this.base || this.isNew) return [severity, text];
-    return [severity, `${text} This key does not exist. Saving creates it, without a lease.`.trim()];
+    return [severity, `${text} This key does not exist.${this.isEdited ? " Saving creates it, without a lease." : ""}`.trim()];
   }
 
   describeConflict() {
@@ -129,19 +133,20 @@ export class Editor {
 
   /** Display the same bytes in another format. */
   select(format) {
-    const draft = this.draft.bytes && draftOf(this.draft.bytes, format);
+    const { bytes } = this.draft;
+    const draft = bytes && (format === "text" && asText(bytes) === null ? escapedDraft(nameOf(bytes), bytes) : draftOf(bytes, format));
     if (draft?.format === format) {
       this.wanted = format;
       this.edit(draft);
     } else {
-      this.fail(this.draft.error ?? (format === "json" ? "This value is not valid JSON." : "This value contains bytes that cannot be edited as text."));
+      this.fail(this.draft.error ?? "This value is not valid JSON.");
     }
   }
 
   /** What `reformat` would do to the draft: "Indent", "Compact", or null if it is not a JSON object or array. */
   get reformatting() {
     const { format, text } = this.draft;
-    if (format !== "text" || !/^\s*[[{]/.test(text) || !isJson(text)) return null;
+    if (format !== "text" || this.draft.isEscaped || !/^\s*[[{]/.test(text) || !isJson(text)) return null;
     return text.trim().includes("\n") ? "Compact" : "Indent";
   }
 
@@ -186,6 +191,7 @@ export class Editor {
     const { action, version } = this.question ?? {};
     if (action === "restore") this.load(version);
     else if (action === "delete") await this.write(version, null);
+    else if (action === "create" && this.canSave) await this.write(null, this.draft);
   }
 
   /** Display the latest version in the conflict, which allows overwriting it. */
@@ -195,8 +201,11 @@ export class Editor {
     this.edit(this.draft);
   }
 
+  /** An untouched form has an empty value, so creating a key with one needs a confirmation. */
   async save() {
-    if (this.canSave) await this.write(this.base, this.draft);
+    if (!this.canSave) return;
+    if (this.base === null && !this.isEdited) this.ask({ action: "create", version: null });
+    else await this.write(this.base, this.draft);
   }
 
   async overwrite() {
@@ -212,7 +221,7 @@ export class Editor {
 
   load(version) {
     if (this.wanted === "json") this.wanted = "text"; // the indented view cannot be edited
-    this.edit(draftOf(version.bytes, this.wanted));
+    this.edit(draftOf(version.bytes, asText(version.bytes) === null ? "hex" : this.wanted));
   }
 
   edit(draft) {
@@ -268,6 +277,7 @@ export class Editor {
       if (!isStored || this.draft.format !== this.wanted) this.draft = draftOf(latest?.bytes ?? EMPTY, this.wanted);
       Object.assign(this, { base: latest, theirs: undefined, unconfirmed: [] });
     }
+    if (this.question?.action === "create") this.question = null;
     if (this.question?.action === "delete") Object.assign(this, { question: null, note: ["bad", "Not deleted: the key has changed."] });
   }
 

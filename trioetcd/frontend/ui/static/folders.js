@@ -1,6 +1,6 @@
 // Presents the flat key space as folders separated by "/".
 
-import { call } from "./api.js";
+import { call, inspect } from "./api.js";
 import { compare, fromBase64, fromName, isBefore, isUnbounded, nameOf, prefixEnd, toBase64, toBinary } from "./bytes.js";
 
 const SLASH = 0x2f;
@@ -89,4 +89,15 @@ export async function searchFolder(scope, { search, limit, revision }, signal) {
     if (!batch.more) return { rows, revision, next: null };
     from = Uint8Array.from([...fromBase64(batch.kvs.at(-1).key), 0]);
   }
+}
+
+/** Return the names of up to `limit` matching keys that have been deleted, and whose history has not been compacted. */
+export async function searchDeleted(scope, { search, limit }, signal) {
+  const [names, matches] = [[], matcher(search, scope.prefix)];
+  for (let from = scope.start; from && names.length < limit; ) {
+    const { deletions, next } = await inspect("deletions", rangeOf(scope, from), signal);
+    names.push(...deletions.map(({ key }) => fromBase64(key)).filter((key) => !search || matches(key)).map(nameOf));
+    from = next && fromBase64(next);
+  }
+  return names.slice(0, limit);
 }

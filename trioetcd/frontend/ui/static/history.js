@@ -1,33 +1,30 @@
 // The earlier versions of one key, and the differences between them.
 
-import { call, lastDeletion } from "./api.js";
+import { call, inspect } from "./api.js";
 import { preview, toBase64 } from "./bytes.js";
 import { renderDiff } from "./diff.js";
 import { count, directionOf, h, reconcile, setText } from "./dom.js";
 import { versionOf } from "./editor.js";
 import { explanationOf } from "./errors.js";
+import { markedValue } from "./names.js";
 
 const STEP_VERSIONS = 10;
 const LIVE_VERSIONS_MAX = 200;
-const RECENT_REVISIONS = 10_000n; // only a click searches further back for a deletion, because the member must read it all
 const OUT_OF_RANGE = 11; // the gRPC status code of a compacted revision
 
 export class History {
   constructor(key, { restore, signal }) {
     Object.assign(this, { key, restore, signal });
     this.entries = []; // { revision, version }, newest first and without gaps; a deletion's version is null
-    this.absentAt = null; // a revision at which the key did not exist, until the deletion before it has been looked for
-    this.searched = null; // "recent" and then "all", as the parts of a long history prove to have no deletion
-    this.missingAt = null; // the revision of the last read, if it did not find the key
-    this.searching = new AbortController(); // for the search for a deletion
+    this.hasOlder = false; // true until the start of the stored history is found
     this.failure = null; // of the last attempt to load older versions
     this.isLoading = false;
     this.list = h("ol", { class: "history" });
     this.end = h("p");
     this.command = h("code", { translate: false });
     this.leased = h("span", {}, " It skips the keys of leases that have ended.");
-    this.undo = h("p", { class: "hint undo" }, "To put back all keys that this revision deleted, run ", this.command,
-      " with this cluster's endpoints.", this.leased, h("span", { class: "restore" }, " To put back only this key, select Edit beside a value, and save it."));
+    this.undo = h("p", { class: "hint undo restore" }, "To put back all keys that this revision deleted, run ", this.command,
+      " with this cluster's endpoints.", this.leased, " To put back only this key, select Edit beside a value, and save it.");
     this.older = h("button", { type: "button", onclick: () => this.loadOlder() });
     this.diff = h("section", { hidden: true });
     this.element = h("section", { class: "past", hidden: true }, h("h4", {}, "History"), this.list, this.undo, this.end, this.older, this.diff);
@@ -35,28 +32,14 @@ export class History {
 
   /** Continue from the version that was read at `revision`. If it is not the newest one listed, others may have been missed. */
   async resume(version, revision, signal) {
-    if (version) {
-      if (this.entries[0]?.version?.revision !== version.revision) this.restart(version);
-    } else if (!(await this.hasStayedMissing(revision, signal))) {
-      this.restart(null, revision);
-    }
-    this.missingAt = version ? null : revision;
+    const newest = version ? { revision: version.revision, version } : await this.readDeletion(revision, signal);
+    const [listed] = this.entries;
+    if (!newest || listed?.revision !== newest.revision || !listed.version !== !version) this.restart(newest);
   }
 
-  /** Whether the key is known not to have existed between the last read and `revision`, so that no search is repeated. */
-  async hasStayedMissing(revision, signal) {
-    const { missingAt } = this;
-    if (missingAt === null || this.entries[0]?.version) return false;
-    if (revision < missingAt || revision - missingAt > RECENT_REVISIONS) return false;
-    return (await lastDeletion(toBase64(this.key), missingAt, revision, signal)) === null;
-  }
-
-  /** List only `version` and its predecessors. Without one, list the history before `absentAt`, or else nothing. */
-  restart(version, absentAt = null) {
-    Object.assign(this, { entries: version ? [{ revision: version.revision, version }] : [], absentAt, failure: null, isLoading: false });
-    Object.assign(this, { searched: null, missingAt: null, compared: null });
-    this.searching.abort();
-    this.searching = new AbortController();
+  /** List only an entry and its predecessors, or nothing. */
+  restart(entry) {
+    Object.assign(this, { entries: entry ? [entry] : [], hasOlder: Boolean(entry), failure: null, isLoading: false, compared: null });
     this.diff.replaceChildren();
     this.diff.hidden = true;
     this.loadOlder();
@@ -65,15 +48,12 @@ export class History {
   /** Add the entries of consecutive watch events. */
   add(entries) {
     const newest = this.entries[0]?.revision ?? 0n;
-    this.entries.unshift(...entries.filter((entry) => entry.revision > newest).slice(-LIVE_VERSIONS_MAX).reverse());
+    const added = entries.filter((entry) => entry.revision > newest);
+    this.entries.unshift(...added.slice(-LIVE_VERSIONS_MAX - 1).reverse());
     if (this.entries.length > LIVE_VERSIONS_MAX) {
-      Object.assign(this, { entries: this.entries.slice(0, LIVE_VERSIONS_MAX), absentAt: null, searched: null, failure: null, isLoading: false });
+      Object.assign(this, { entries: this.entries.slice(0, LIVE_VERSIONS_MAX), hasOlder: true, failure: null, isLoading: false });
     }
     this.draw();
-  }
-
-  get hasOlder() {
-    return this.absentAt !== null || (this.entries.length > 0 && this.entries.at(-1).version?.number !== 1);
   }
 
   async readBefore(revision) {
@@ -81,44 +61,34 @@ export class History {
     return versionOf(kvs?.[0]);
   }
 
-  /** The revision after which the next search for a deletion starts. */
-  get searchAfter() {
-    return this.searched || this.absentAt <= RECENT_REVISIONS ? 0n : this.absentAt - RECENT_REVISIONS;
+  /** The entry of the deletion because of which the key is absent at `revision`, or null if none is stored. */
+  async readDeletion(revision, signal) {
+    const { deletions: [found] } = await inspect("deletions", { key: toBase64(this.key), revision: String(revision) }, signal);
+    return found ? { revision: BigInt(found.revision), version: null } : null;
   }
 
-  /** The entry before those listed, or null if it is not found. */
+  /** The entry before those listed, or null if there is none. */
   async readOlder() {
-    if (this.absentAt === null) {
-      const version = await this.readBefore(this.entries.at(-1).revision);
-      return version && { revision: version.revision, version };
-    }
-    const signal = AbortSignal.any([this.signal, this.searching.signal]);
-    const revision = await lastDeletion(toBase64(this.key), this.searchAfter, this.absentAt, signal);
-    return revision && { revision, version: null };
+    const oldest = this.entries.at(-1);
+    if (oldest.version?.number === 1) return this.readDeletion(oldest.revision - 1n, this.signal);
+    const version = await this.readBefore(oldest.revision);
+    if (!version) throw Object.assign(new Error("a restored or imported key can lack its earlier versions"), { code: OUT_OF_RANGE });
+    return { revision: version.revision, version };
   }
 
-  /** Load earlier versions until the key's creation or the compact revision. */
+  /** Load earlier versions until the key's first creation or the compact revision. */
   async loadOlder() {
     if (this.isLoading) return;
     const { entries } = this;
     Object.assign(this, { isLoading: true, failure: null });
-    for (let step = 0; step < STEP_VERSIONS && this.hasOlder && !this.failure; step++) {
+    // One more step after a creation spares the user a "Show older" that shows nothing.
+    for (let step = 0; this.hasOlder && !this.failure && (step < STEP_VERSIONS || entries.at(-1).version?.number === 1); step++) {
       this.draw();
       const { entry, error } = await this.readOlder().then((entry) => ({ entry }), (error) => ({ error }));
       if (entries !== this.entries) return;
-      if (error) {
-        this.failure = error;
-      } else if (entry) {
-        entries.push(entry);
-        Object.assign(this, { absentAt: null, searched: null });
-      } else if (this.absentAt === null) {
-        this.failure = { code: OUT_OF_RANGE }; // a restored or imported key can lack its earlier versions
-      } else if (this.searchAfter > 0n) {
-        this.searched = "recent";
-        break;
-      } else {
-        Object.assign(this, { absentAt: null, searched: this.searched && "all" });
-      }
+      if (error) this.failure = error;
+      else if (entry) entries.push(entry);
+      else this.hasOlder = false;
     }
     this.isLoading = false;
     this.draw();
@@ -150,23 +120,20 @@ export class History {
     this.end.className = this.failure && !isCompacted ? "failure" : "hint";
     setText(this.end, this.ending);
     this.older.hidden = !this.hasOlder || isCompacted || this.isLoading;
-    setText(this.older, this.failure ? "Try again" : this.searched ? "Search them" : "Show older");
+    setText(this.older, this.failure ? "Try again" : "Show older");
   }
 
   /** Why the list ends, unless that is obvious. */
   get ending() {
     if (this.failure?.code === OUT_OF_RANGE) return "Earlier versions have been compacted.";
-    if (this.failure) return `Earlier versions could not be read: ${explanationOf(this.failure)}`;
-    if (!this.searched) return "";
-    if (this.searched === "all") return "The earlier history has no deletion of this key.";
-    return this.isLoading ? "Searching…" : `Revisions up to ${count(this.absentAt - RECENT_REVISIONS)} have not been searched for a deletion of this key.`;
+    return this.failure ? `Earlier versions could not be read: ${explanationOf(this.failure)}` : "";
   }
 
   lineOf({ revision, version }) {
     const label = h("span", { class: "revision" }, count(revision));
     if (!version) return h("li", {}, label, h("span", { class: "deleted" }, "deleted"));
     const { text, isBinary } = preview(version.bytes);
-    return h("li", {}, label, h("code", { class: isBinary || !text ? "bytes" : "", dir: directionOf(text), translate: !text }, text || "empty"),
+    return h("li", {}, label, h("code", { class: isBinary || !text ? "bytes" : "", dir: directionOf(text), translate: !text }, ...markedValue(text || "empty")),
       version.number > 1 && h("button", { type: "button", class: "link", "aria-label": `Show the changes in revision ${revision}`, onclick: () => this.showDiff(version) }, "Diff"),
       h("button", { type: "button", class: "link restore", "aria-label": `Edit the value of revision ${revision}`, onclick: () => this.restore(version) }, "Edit"));
   }

@@ -18,6 +18,11 @@ const button = (label, onclick, look) => h("button", { type: "button", class: lo
 /** The second click of a double click was not aimed at a button that the first one revealed. */
 const singleClick = (action) => (event) => event.detail > 1 || action();
 
+function viewHint({ format, isEscaped }, mayWrite) {
+  if (isEscaped) return `Bytes that are not text appear as ‹XX›.${mayWrite ? " Select Hex to edit the value." : ""}`;
+  return format === "json" && mayWrite ? "This view is indented for reading. Select Text to edit the value." : "";
+}
+
 export class KeyPane {
   /** `reasonFor` explains a failed read. `onChange` is called when `unfinished` may have changed. */
   constructor({ close, open, reasonFor, onChange }) {
@@ -31,7 +36,11 @@ export class KeyPane {
       this.exact.hidden = !this.exact.hidden;
       this.draw();
     } }, "Bytes");
-    this.naming = new NameField("new-key", "Key", { onInput: (name) => this.editor.rename(name) });
+    this.naming = new NameField("new-key", "Key", { onInput: (name) => this.editor.rename(name), onkeydown: (event) => {
+      if (event.key !== "Enter" || event.isComposing) return;
+      event.preventDefault(); // the form would be submitted before the value is typed
+      this.text.focus();
+    } });
     [this.version, this.lease, this.timeLeft] = [h("span"), h("a"), h("span")];
     this.facts = h("p", { class: "facts" }, this.version, this.lease, this.timeLeft);
     this.text = h("textarea", { id: "value", spellcheck: false, translate: false, oninput: () => this.editor.type(this.text.value, this.text.selectionEnd) });
@@ -188,7 +197,6 @@ export class KeyPane {
     if (!editor) return;
     const refusal = this.access.whyReadOnly(editor.key);
     const mayWrite = refusal === null;
-    const isIndented = editor.draft.format === "json";
     this.element.classList.toggle("outdated", !this.isLive && !editor.isNew);
     this.element.classList.toggle("read-only", !mayWrite);
     this.drawFacts();
@@ -202,7 +210,7 @@ export class KeyPane {
     setValue(this.text, editor.text);
     this.text.dir = directionOf(editor.text);
     for (const [format, radio] of this.formats) radio.checked = format === editor.draft.format;
-    setText(this.hint, refusal ?? (isIndented ? "This view is indented for reading. Select Text to edit the value." : ""));
+    setText(this.hint, [refusal, viewHint(editor.draft, mayWrite)].filter(Boolean).join(" "));
     this.save.hidden = !mayWrite;
     this.save.disabled = !editor.canSave;
     this.remove.hidden = !mayWrite || !editor.base;
@@ -235,9 +243,13 @@ export class KeyPane {
   }
 
   drawQuestion({ action, version }) {
-    const isDeletion = action === "delete";
-    setText(this.asked, isDeletion ? `Delete this key, at version ${count(version.number)}?` : `Replace your unsaved edit with the value of revision ${count(version.revision)}?`);
-    setText(this.confirm, isDeletion ? "Confirm delete" : "Replace my edit");
+    const [question, answer] = {
+      delete: () => [`Delete this key, at version ${count(version.number)}?`, "Confirm delete"],
+      restore: () => [`Replace your unsaved edit with the value of revision ${count(version.revision)}?`, "Replace my edit"],
+      create: () => ["The value is empty. Create the key anyway?", "Create an empty key"],
+    }[action]();
+    setText(this.asked, question);
+    setText(this.confirm, answer);
   }
 
   drawConflict(editor, mayWrite) {

@@ -7,12 +7,13 @@ import { compare, fromBase64, fromName, nameOf, prefixEnd, preview, toBase64 } f
 import { lostQuorum } from "./cluster.js";
 import { count, directionOf, h, plural, reconcile, setText } from "./dom.js";
 import { explanationOf } from "./errors.js";
-import { folderOf, listFolder, matcher, rangeOf, scopeOf, searchFolder } from "./folders.js";
+import { folderOf, listFolder, matcher, rangeOf, scopeOf, searchDeleted, searchFolder } from "./folders.js";
 import { KeyPane } from "./key.js";
 import { NameField, keyName } from "./names.js";
 import { repeat } from "./poll.js";
 
 const PAGE_ROWS = 200;
+const DELETED_ROWS = 20;
 const FEED_LINES = 40;
 
 export class KeysView {
@@ -36,6 +37,9 @@ export class KeysView {
     this.found = h("p", { class: "found", role: "status" });
     this.list = h("ol", { class: "keys", onkeydown: moveFocus });
     this.more = h("button", { type: "button", onclick: () => this.loadMore(), hidden: true }, "Show more");
+    this.create = h("button", { type: "button", onclick: () => this.go({ new: "" }), hidden: true }, "New key");
+    this.gone = []; // the names of the deleted keys that match, and possibly one more than is listed
+    this.deleted = h("section", { class: "gone", hidden: true }, h("h4"), h("ol", { onkeydown: moveFocus }));
     this.reason = h("p", { class: "failure", role: "alert" });
     this.permitted = h("ul");
     this.problem = h("div", { class: "problem", hidden: true }, this.reason, this.permitted);
@@ -58,8 +62,8 @@ export class KeysView {
         } },
         this.field.element, this.searchField.element,
         h("button", {}, "Find"),
-        h("button", { type: "button", onclick: () => this.go({ new: "" }) }, "New key")),
-        this.path, this.found, this.problem, this.list, this.more, this.unfinished),
+        this.create),
+        this.path, this.found, this.problem, this.list, this.more, this.deleted, this.unfinished),
       this.side);
   }
 
@@ -89,6 +93,11 @@ export class KeysView {
     if (this.access !== UNKNOWN) this.pane.restart?.();
     this.access = access;
     this.pane.setAccess(access);
+    this.offerCreation();
+  }
+
+  offerCreation() {
+    this.create.hidden = !this.scope || !this.access.canWriteIn(this.scope);
   }
 
   /** Watch the keys while the view is open. */
@@ -102,6 +111,7 @@ export class KeysView {
     const place = Object.fromEntries(Object.keys(this.place).map((name) => [name, query.get(name) ?? ""]));
     const { prefix, search } = place;
     this.scope = scopeOf(fromName(prefix), fromName(place.from), fromName(place.to));
+    this.offerCreation();
     if (JSON.stringify(place) !== JSON.stringify(this.place)) {
       this.place = place;
       this.limit = PAGE_ROWS;
@@ -131,7 +141,8 @@ export class KeysView {
   }
 
   clear() {
-    Object.assign(this, { feed: [], rows: new Map() });
+    Object.assign(this, { feed: [], rows: new Map(), gone: [] });
+    this.drawDeleted();
     this.list.replaceChildren();
     this.changes.replaceChildren();
     this.more.hidden = true;
@@ -153,8 +164,13 @@ export class KeysView {
       this.problem.hidden = true;
       this.list.classList.remove("outdated");
       this.draw();
+      // The user is looking for a name, unless this is a folder with something in it.
+      const isLookup = Boolean(search) || !/(^|\/)$/.test(this.place.prefix) || (!this.rows.size && Boolean(this.place.prefix));
+      this.gone = isLookup ? await searchDeleted(scope, { search, limit: DELETED_ROWS + 1 }, signal) : [];
+      this.drawDeleted();
       for await (const events of watch(rangeOf(scope), revision, signal)) {
-        for (const event of events) this.changed(event, matches);
+        for (const event of events) this.changed(event, matches, isLookup);
+        this.drawDeleted();
         // Events do not name the unlisted keys that take the place of deleted ones.
         if (this.next && (this.rows.size < limit / 2 || (this.rows.size <= limit && this.isComplete))) await load(events.at(-1).kv.mod_revision);
         this.draw();
@@ -175,7 +191,7 @@ export class KeysView {
     this.restart();
   }
 
-  changed(event, matches) {
+  changed(event, matches, isLookup) {
     const [{ prefix }, { search }] = [this.scope, this.place];
     const key = fromBase64(event.kv.key);
     const name = nameOf(key);
@@ -190,6 +206,8 @@ export class KeysView {
       if (isDeletion && !row.size) this.rows.delete(rowName);
       else this.rows.set(rowName, { ...row, isFresh: true });
     }
+    if (!isDeletion) this.gone = this.gone.filter((other) => other !== name);
+    else if (isLookup && this.gone.length <= DELETED_ROWS && !this.gone.includes(name) && (!search || matches(key))) this.gone.push(name);
     this.feed.unshift({ name, isDeletion, revision: event.kv.mod_revision, version: event.kv.version, at: new Date() });
     this.feed.length = Math.min(this.feed.length, FEED_LINES);
   }
@@ -227,6 +245,13 @@ export class KeysView {
         h("button", { type: "button", class: "link", onclick: () => this.go({ key: one.name }) }, keyName(one.name)),
         h("span", { class: "version" }, `revision ${count(one.revision)}`))));
     }
+  }
+
+  drawDeleted() {
+    const [title, list] = this.deleted.children;
+    this.deleted.hidden = !this.gone.length;
+    setText(title, this.gone.length > DELETED_ROWS ? `The first ${DELETED_ROWS} deleted keys` : "Deleted keys");
+    reconcile(list, this.gone.slice(0, DELETED_ROWS), (key) => h("li", {}, h("a", { href: this.hashOf({ key }) }, keyName(key))));
   }
 
   /** Fetch the values of the rows on screen. Listing with values could transfer hundreds of megabytes. */

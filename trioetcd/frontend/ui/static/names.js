@@ -1,7 +1,9 @@
-// Displays and accepts the names of keys. A name is a string from `nameOf`.
+// Displays and accepts the names of keys, and marks invisible characters. A name is a string from `nameOf`.
 
 import { fromName, nameOf, parseHex, toHex } from "./bytes.js";
 import { h, setValue } from "./dom.js";
+
+const VALUE_MARKS_MAX = 100; // in one line, or in one change
 
 const BLANK = /[\p{Z}\u2800]/u.source;
 const INVISIBLE = /[\p{Cc}\p{Cs}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}\ufff9-\ufffc]/u.source;
@@ -14,6 +16,8 @@ const SHAPING = [
   /(?<=[\p{M}--\p{sc=Inherited}])[\u200c\u200d]|[\u200c\u200d](?=[\p{M}--\p{sc=Inherited}])/v, // beside a sign of an Indic script
 ].map((pattern) => pattern.source).join("|");
 const MARKED = new RegExp(`(${SHAPING})|${INVISIBLE}|^${BLANK}+|(?<!${BLANK})${BLANK}+$`, "gv");
+const IN_VALUE = new RegExp(`(${SHAPING}|[\\t\\n ]|\\r(?=\\n))|${INVISIBLE}|${BLANK}`, "gv");
+const IN_CHANGE = new RegExp(`(${SHAPING}| )|${INVISIBLE}|${BLANK}`, "gv");
 
 const RTL = "[\\u0590-\\u08ff\\ufb1d-\\ufdff\\ufe70-\\ufefc\\u{10800}-\\u{10fff}\\u{1e800}-\\u{1efff}]";
 const NOT_LTR = `[^\\/[\\p{L}--${RTL}]]`;
@@ -26,12 +30,27 @@ function labelOf(character) {
   return (bytes.length === 1 ? toHex(bytes) : `U+${character.codePointAt(0).toString(16).padStart(4, "0")}`).toUpperCase();
 }
 
+const markOf = (characters) => h("mark", { title: "An invisible character, or a byte that is not text" }, Array.from(characters, labelOf).join(" "));
+
+/** The nodes of a value, with marks for invisible characters and unusual spaces. In a change, tabs are marked too. */
+export function markedValue(text, isChange = false) {
+  const nodes = [];
+  let from = 0;
+  for (const { 0: found, 1: isPlain, index } of text.matchAll(isChange ? IN_CHANGE : IN_VALUE)) {
+    if (isPlain) continue;
+    if (nodes.length >= 2 * VALUE_MARKS_MAX) break;
+    nodes.push(text.slice(from, index), markOf(found));
+    from = index + found.length;
+  }
+  return [...nodes, text.slice(from)];
+}
+
 /** The element of a name. Every visible character is itself, and a mark stands for anything that would go unseen. */
 export function keyName(name) {
   const marks = [];
   const text = name.replace(MARKED, (found, shaping) => {
     if (shaping) return found;
-    marks.push(h("mark", { title: "An invisible character, or a byte that is not text" }, Array.from(found, labelOf).join(" ")));
+    marks.push(markOf(found));
     return "\0"; // a name's own NUL is marked too, so each one in the result stands for a mark
   });
   const element = h("span", { class: "spelled", translate: false });
