@@ -6,8 +6,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
-import trio
-
 from tests.frontend.ui.browser import Page, browsing, chromium
 from tests.harness.servers import Server
 from tests.process.client import b64, call, text
@@ -99,10 +97,9 @@ async def lists(page: Page, expected: list[str]) -> None:
     await page.wait(f"JSON.stringify({names()}) === JSON.stringify({json.dumps(expected)})")
 
 
-async def picture(page: Page, name: str, *, after_seconds: float = 0) -> None:
-    """Save a screenshot if $TRIOETCD_SCREENSHOTS names a folder, after waiting for the plots to fill."""
+async def picture(page: Page, name: str) -> None:
+    """Save a screenshot if $TRIOETCD_SCREENSHOTS names a folder."""
     if folder := os.environ.get("TRIOETCD_SCREENSHOTS"):
-        await trio.sleep(after_seconds)
         await page.screenshot(Path(folder) / f"{name}.png")
 
 

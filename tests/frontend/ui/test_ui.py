@@ -1,7 +1,4 @@
-"""The /ui dashboard in a real browser, against three members under load.
-
-`TRIOETCD_SCREENSHOTS=docs/images pytest tests/frontend/ui/test_ui.py` regenerates the screenshots in the docs.
-"""
+"""The /ui dashboard in a real browser, against three members under load."""
 
 import itertools
 import threading
@@ -11,7 +8,7 @@ import pytest
 import trustme
 
 from tests.frontend.ui.browser import browsing, chromium
-from tests.frontend.ui.dashboard import enable_auth, fill, link, log_in, picture, texts
+from tests.frontend.ui.dashboard import enable_auth, fill, link, log_in, texts
 from tests.harness.certificates import issue_for_days
 from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import Refused, b64, call, everything, put
@@ -105,7 +102,6 @@ async def test_the_ui_finds_edits_and_watches_keys_and_shows_a_member_failure(
                 f".querySelectorAll('.legend li')].some(li => li.textContent.startsWith({name!r}) && "
                 "parseFloat(li.lastChild.textContent) > 0)"
             )
-        await picture(page, "ui-cluster", after_seconds=30)
         cluster[2].kill()
         await page.wait("document.querySelector('.member.down h3')?.textContent === 'm3'")
         red, green, blue = await page.value(
@@ -248,7 +244,6 @@ async def test_the_ui_shows_a_diff_between_versions_of_a_key(cluster: list[Serve
         await page.wait("document.querySelector('.diff')")
         changed = await page.value(texts("ins, del"))
         assert changed == ['- "version":7,', '+ "version":8,', '- "replicas":3}', '+ "replicas":5}']
-        await picture(page, "ui-keys", after_seconds=1)
         assert await page.value("""import("./diff.js").then(({ diffLines }) => {
             const samples = Array.from({ length: 64 }, (_, n) => [...n.toString(2).slice(1)]);
             samples.push(Array(3000).fill("x"), Array(3000).fill("y"));

@@ -12,6 +12,7 @@ from trioetcd.frontend.http.routes import Fixed, Route
 from trioetcd.frontend.http.unary import ErrorHeaders
 from trioetcd.frontend.metadata import call_context
 from trioetcd.frontend.ui.queries import read_deletions, serve_query
+from trioetcd.frontend.ui.recipes import read_labels, read_states, search
 from trioetcd.net.http11 import HeaderList, Request, ServerConnection, prepare_head
 from trioetcd.node.calls import CallContext
 from trioetcd.node.monitoring.member_view import MemberView
@@ -20,7 +21,7 @@ from trioetcd.util import json_text
 PATH: Final = "/ui/"
 _GET: Final = frozenset({"GET"})
 _POST: Final = frozenset({"POST"})
-_QUERIES: Final = {"deletions": read_deletions}
+_QUERIES: Final = {"deletions": read_deletions, "search": search, "states": read_states, "labels": read_labels}
 _TYPES: Final = {
     ".html": b"text/html; charset=utf-8",
     ".css": b"text/css; charset=utf-8",

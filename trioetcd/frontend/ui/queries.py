@@ -21,18 +21,24 @@ from trioetcd.storage.mvcc.revision import main_of, position_after
 from trioetcd.storage.mvcc.versions import end_of
 
 DELETIONS_MAX: Final = 1000
-KEYS_MAX: Final = 100
+NAMES_MAX: Final = 100
 _BODY_BYTES_MAX: Final = 8 << 20  # more than two keys of the largest default request, in Base64
 _RESPONSE_BYTES_MAX: Final = 1 << 20
 
 
+type _Names = Annotated[tuple[bytes, ...], msgspec.Meta(max_length=NAMES_MAX)]
+
+
 class Query(msgspec.Struct):
-    """The fields mean the same as in a `RangeRequest`."""
+    """The first fields mean the same as in a `RangeRequest`. Each query uses only some."""
 
     key: bytes = b""
     range_end: bytes = b""
     revision: Annotated[int, msgspec.Meta(ge=0)] = 0
-    keys: Annotated[list[bytes], msgspec.Meta(max_length=KEYS_MAX)] = []
+    keys: _Names = ()
+    folders: _Names = ()
+    locks: _Names = ()
+    queues: _Names = ()
 
 
 type Read = Callable[[MemberView, CallContext, Query], Awaitable[object]]

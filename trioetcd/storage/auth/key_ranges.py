@@ -6,7 +6,7 @@ its start key is permitted.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
@@ -48,6 +48,16 @@ class KeyRanges:
             return False
         end = self._ends[place]
         return end is None or (key < end and range_end != FROM_KEY and range_end <= end)
+
+    def within(self, start: bytes, end: bytes | None) -> Iterator[_Interval]:
+        """Yield the parts of an interval that are in the set, in order."""
+        for place in range(max(bisect_right(self._starts, start) - 1, 0), len(self._starts)):
+            low = max(start, self._starts[place])
+            if end is not None and low >= end:
+                return
+            high = min((one for one in (end, self._ends[place]) if one is not None), default=None)
+            if high is None or low < high:
+                yield low, high
 
     def includes(self, other: KeyRanges) -> bool:
         """Return whether the set contains every key of `other`."""

@@ -30,8 +30,9 @@ export const heirOf = (user) => user || "root";
 export function guardAddress(user) {
   const { owner = user, address = location.hash } = history.state ?? {};
   if (owner === undefined) return false;
-  const before = location.hash;
-  if (user === "" || user === heirOf(owner)) history.replaceState({ owner: user }, "", address || null);
-  else history.replaceState({ owner, address }, "", address.split("?")[0] || null);
-  return location.hash !== before;
+  const [state, shown] = user === "" || user === heirOf(owner) ? [{ owner: user }, address] : [{ owner, address }, address.split("?")[0]];
+  const isChanged = shown !== location.hash;
+  // Browsers limit the rate of these calls.
+  if (isChanged || JSON.stringify(state) !== JSON.stringify(history.state)) history.replaceState(state, "", shown || null);
+  return isChanged;
 }

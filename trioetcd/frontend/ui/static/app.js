@@ -12,6 +12,7 @@ import { explanationOf, whySessionEnded } from "./errors.js";
 import { KeysView } from "./keys.js";
 import { LeasesView } from "./leases.js";
 import { poll } from "./poll.js";
+import { RecipesView } from "./recipes.js";
 import { TasksView } from "./tasks.js";
 
 const find = (id) => document.getElementById(id);
@@ -113,7 +114,7 @@ function onOverview(cluster, error) {
   const isFirst = user === undefined;
   user = cluster.user;
   if (!views) startSession(cluster);
-  else if (isFirst) guardAddress(user);
+  else if (isFirst && guardAddress(user)) show();
   updatedAt = Date.now();
   main.classList.remove("stale");
   main.classList.toggle("no-quorum", Boolean(lostQuorum(cluster)));
@@ -138,7 +139,7 @@ function onOverview(cluster, error) {
 
 /** Create the views. Only the same user gets back a suspended session, unless there is no authentication to hide anything. */
 function startSession(cluster) {
-  views = { cluster: new ClusterView(), keys: new KeysView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
+  views = { cluster: new ClusterView(), keys: new KeysView(), locks: new RecipesView(), leases: new LeasesView(), clients: new ClientsView(), tasks: new TasksView() };
   const isResumed = suspended && (!cluster.auth || cluster.user === heirOf(suspended.user));
   const isEditLost = !isResumed && suspended?.editors.some((editor) => editor.isEdited);
   if (isResumed) views.keys.pane.adopt(suspended.editors);

@@ -4,6 +4,7 @@ const PREVIEW_CHARACTERS = 120;
 
 const encoder = new TextEncoder();
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const lenient = new TextDecoder();
 
 const fromBinary = (text) => Uint8Array.from(text, (character) => character.charCodeAt(0));
 
@@ -22,7 +23,7 @@ const hex = (byte) => byte.toString(16).padStart(2, "0");
 /** Decode the name of a key. Each byte that is not UTF-8 becomes a lone surrogate, as in Python's `surrogateescape`. */
 export function nameOf(bytes) {
   return decodeOne(bytes) ?? toBinary(bytes).replace(/[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[\x80-\xff]/g,
-    (part) => decodeOne(fromBinary(part)) ?? String.fromCharCode(...Array.from(fromBinary(part), (byte) => 0xdc00 + byte)));
+    (part) => (part.length > 1 ? decodeOne(fromBinary(part)) : null) ?? String.fromCharCode(...Array.from(fromBinary(part), (byte) => 0xdc00 + byte)));
 }
 
 /** The inverse of `nameOf`. */
@@ -48,9 +49,10 @@ export function asText(bytes) {
 
 /** Decode a value as `nameOf` does, or return null if more than one character and more than a tenth of it are not text. */
 export function asReadable(bytes) {
-  const text = nameOf(bytes);
-  const readable = text.replace(UNTYPABLE, "").length;
-  return text.length - readable <= Math.max(Math.min(1, readable), text.length / 10) ? text : null;
+  const valid = decodeOne(bytes);
+  const rough = valid ?? lenient.decode(bytes).replaceAll("\ufffd", "\0"); // `nameOf` is slow for a large binary value
+  const readable = rough.replace(UNTYPABLE, "").length;
+  return rough.length - readable <= Math.max(Math.min(1, readable), rough.length / 10) ? valid ?? nameOf(bytes) : null;
 }
 
 /** Write the bytes that a text area would alter in hexadecimal, as in `caf‹E9›`. This cannot be reversed. */

@@ -25,9 +25,10 @@ export class History {
     this.leased = h("span", {}, " It skips the keys of leases that have ended.");
     this.undo = h("p", { class: "hint undo restore" }, "To put back all keys that this revision deleted, run ", this.command,
       " with this cluster's endpoints.", this.leased, " To put back only this key, select Edit beside a value, and save it.");
+    this.final = h("p", { class: "hint" }, "If this key held a lock, a claim or a place in an election, putting it back does not restore that. Its owner must acquire it again.");
     this.older = h("button", { type: "button", onclick: () => this.loadOlder() });
     this.diff = h("section", { hidden: true });
-    this.element = h("section", { class: "past", hidden: true }, h("h4", {}, "History"), this.list, this.undo, this.end, this.older, this.diff);
+    this.element = h("section", { class: "past", hidden: true }, h("h4", {}, "History"), this.list, this.undo, this.final, this.end, this.older, this.diff);
   }
 
   /** Continue from the version that was read at `revision`. If it is not the newest one listed, others may have been missed. */
@@ -107,13 +108,30 @@ export class History {
     this.diff.scrollIntoView({ block: "nearest" });
   }
 
+  /** Find out, once, whether a copy can replace the deleted version. Only a key with a lease may be irreplaceable. */
+  async checkDeletion(entry, version) {
+    if ("isFinal" in entry) return;
+    entry.isFinal = version.lease ? null : false;
+    if (!version.lease) return;
+    try {
+      const { keys: [label] } = await inspect("labels", { keys: [toBase64(this.key)], revision: String(entry.revision - 1n) }, this.signal);
+      entry.isFinal = Boolean(label?.is_final);
+    } catch (error) {
+      this.failure ??= error;
+    }
+    this.draw();
+  }
+
   draw() {
     const entries = new Map(this.entries.map((entry) => [String(entry.revision), entry]));
     reconcile(this.list, entries.keys(), (name) => this.lineOf(entries.get(name)));
     const isCompacted = this.failure?.code === OUT_OF_RANGE;
     const [newest, previous] = this.entries;
     this.element.hidden = !entries.size && !this.ending;
-    this.undo.hidden = !previous?.version || newest.version !== null;
+    const isDeleted = Boolean(previous?.version) && newest.version === null;
+    if (isDeleted) this.checkDeletion(newest, previous.version);
+    this.undo.hidden = !isDeleted || newest.isFinal !== false;
+    this.final.hidden = !isDeleted || !newest.isFinal;
     this.leased.hidden = !previous?.version?.lease;
     setText(this.command, this.undo.hidden ? "" : `trioetcd undo ${newest.revision}`);
     this.end.hidden = !this.ending;

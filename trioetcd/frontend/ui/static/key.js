@@ -1,11 +1,13 @@
 // The pane for one key. It draws an `Editor`, and keeps it up to date while the key is open.
 
 import { UNKNOWN } from "./access.js";
-import { call, isDenied, watch } from "./api.js";
-import { toBase64, toHex } from "./bytes.js";
+import { addressOf } from "./address.js";
+import { call, inspect, isDenied, watch } from "./api.js";
+import { fromBase64, nameOf, toBase64, toHex } from "./bytes.js";
 import { renderDiff } from "./diff.js";
 import { count, directionOf, duration, h, setText, setValue, size } from "./dom.js";
 import { Editor, versionOf } from "./editor.js";
+import { explanationOf } from "./errors.js";
 import { History } from "./history.js";
 import { showLease } from "./leases.js";
 import { NameField, keyName } from "./names.js";
@@ -43,6 +45,9 @@ export class KeyPane {
     } });
     [this.version, this.lease, this.timeLeft] = [h("span"), h("a"), h("span")];
     this.facts = h("p", { class: "facts" }, this.version, this.lease, this.timeLeft);
+    this.label = null; // from the member, if the key belongs to a lock or a queue
+    this.recipe = h("p", { class: "facts belongs" });
+    this.warning = h("p", { class: "warning" });
     this.text = h("textarea", { id: "value", spellcheck: false, translate: false, oninput: () => this.editor.type(this.text.value, this.text.selectionEnd) });
     this.formats = Object.keys(FORMATS).map((format) =>
       [format, h("input", { type: "radio", name: "format", value: format, onchange: () => {
@@ -50,14 +55,14 @@ export class KeyPane {
         if (this.editor.draft.format !== format) this.status.scrollIntoView({ block: "nearest" });
       } })]);
     this.save = h("button", { class: "main" }, "Save");
-    this.remove = button("Delete", () => this.act((editor) => editor.askToDelete()), "danger");
+    this.remove = button("Delete", () => this.act((editor) => this.askToDelete(editor)), "danger");
     this.reformat = button("", () => this.editor.reformat());
     this.discard = button("Discard my edit", singleClick(() => this.editor.discard()), "discard");
     this.hint = h("p", { class: "hint limit" });
     this.status = h("p", { class: "status", role: "status" });
     this.asked = h("p");
     this.confirm = button("", singleClick(() => this.act((editor) => editor.confirm())), "danger");
-    this.question = h("div", { class: "question", role: "alert" }, this.asked, h("div", { class: "buttons" }, this.confirm, button("Cancel", singleClick(() => this.editor.ask(null)))));
+    this.question = h("div", { class: "question", role: "alert" }, this.warning, this.asked, h("div", { class: "buttons" }, this.confirm, button("Cancel", singleClick(() => this.editor.ask(null)))));
     [this.theirTitle, this.difference, this.outcome] = [h("h4"), h("div"), h("p")];
     this.overwrite = button("", singleClick(() => this.act((editor) => editor.overwrite())), "danger");
     this.review = button("Show the latest value", () => this.editor.review());
@@ -66,7 +71,7 @@ export class KeyPane {
     this.past = h("div");
     this.element = h("section", { class: "panel key" },
       h("header", {}, this.name, this.showExact, h("button", { type: "button", class: "quiet", "aria-label": "Close this key", onclick: close }, "Close")),
-      this.exact, this.facts,
+      this.exact, this.facts, this.recipe,
       h("form", { onsubmit: (event) => {
         event.preventDefault();
         this.act((editor) => editor.save());
@@ -117,10 +122,15 @@ export class KeyPane {
     } });
     this.past.replaceChildren(history.element);
     this.restart = repeat((attempt) => this.follow(editor, history, attempt), (error) => {
-      if (isDenied(error)) history.restart(null);
+      if (isDenied(error)) {
+        history.restart(null);
+        this.setLabel(null);
+      }
       editor.interrupt(this.reasonFor(error), isDenied(error));
     }, this.signal);
     repeat((attempt) => this.readLease(editor, attempt), () => this.setLease(null), this.signal);
+    // `follow` reports an outage.
+    repeat((attempt) => this.readLabel(editor, attempt), () => editor.question || this.setLabel(null), this.signal);
   }
 
   /** Open the editor for a new key, with its draft if it has one. */
@@ -142,6 +152,8 @@ export class KeyPane {
     Object.assign(this, { isLive: false, remaining: null });
     this.name.replaceChildren(isNew ? "New key" : keyName(name));
     this.exact.hidden = true;
+    this.labeled = undefined;
+    this.setLabel(null);
     this.draw();
     this.onChange();
     return this.editor;
@@ -163,6 +175,7 @@ export class KeyPane {
 
   async follow(editor, history, signal) {
     try {
+      if (editor.base === undefined) await this.fetchLabel(editor, signal); // a later one would move the buttons
       await editor.read(signal);
       this.isLive = true;
       this.draw();
@@ -185,6 +198,40 @@ export class KeyPane {
     if (!id) return;
     const { TTL = 0 } = await call("lease/timetolive", { ID: id }, signal);
     this.setLease({ id, seconds: Number(TTL) });
+  }
+
+  /** A waiter's turn comes without an event on its key, so a label with a warning is read repeatedly. */
+  async readLabel(editor, signal) {
+    const { latest } = editor;
+    if (latest === null) this.setLabel(null);
+    if (!latest || (!this.label?.warning && this.labeled === latest)) return;
+    await this.fetchLabel(editor, signal);
+    this.labeled = latest;
+  }
+
+  async fetchLabel(editor, signal) {
+    const { keys: [label] } = await inspect("labels", { keys: [toBase64(editor.key)] }, signal);
+    this.setLabel(label);
+  }
+
+  setLabel(label) {
+    if (JSON.stringify(label) === JSON.stringify(this.label) && label) return;
+    this.label = label;
+    const prefix = label?.text && nameOf(fromBase64(label.name));
+    this.recipe.hidden = !label?.text;
+    this.recipe.replaceChildren(...(label?.text ? [h("span", { class: "label" }, label.text), " ", h("a", { href: addressOf("locks", { prefix }) }, keyName(prefix))] : []));
+    this.draw();
+  }
+
+  /** The question must not appear before its warning. Only a key with a lease can have one. */
+  async askToDelete(editor) {
+    const { signal } = this;
+    if (editor.base?.lease) {
+      await this.fetchLabel(editor, signal).catch((error) => {
+        if (!signal.aborted) this.setLabel({ warning: `Could not check whether this key holds a lock: ${explanationOf(error)}` });
+      });
+    }
+    if (!signal?.aborted) editor.askToDelete();
   }
 
   setLease(remaining) {
@@ -248,6 +295,8 @@ export class KeyPane {
       restore: () => [`Replace your unsaved edit with the value of revision ${count(version.revision)}?`, "Replace my edit"],
       create: () => ["The value is empty. Create the key anyway?", "Create an empty key"],
     }[action]();
+    this.warning.hidden = action !== "delete" || !this.label?.warning;
+    setText(this.warning, this.label?.warning ?? "");
     setText(this.asked, question);
     setText(this.confirm, answer);
   }

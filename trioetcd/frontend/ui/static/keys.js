@@ -2,7 +2,7 @@
 
 import { UNKNOWN, accessOf, accessVersion } from "./access.js";
 import { addressOf } from "./address.js";
-import { call, isDenied, ownMember, watch } from "./api.js";
+import { call, inspect, isDenied, ownMember, watch } from "./api.js";
 import { compare, fromBase64, fromName, nameOf, prefixEnd, preview, toBase64 } from "./bytes.js";
 import { lostQuorum } from "./cluster.js";
 import { count, directionOf, h, plural, reconcile, setText } from "./dom.js";
@@ -13,6 +13,7 @@ import { NameField, keyName } from "./names.js";
 import { repeat } from "./poll.js";
 
 const PAGE_ROWS = 200;
+const LABELED_ROWS = 100; // as in `queries.py`
 const DELETED_ROWS = 20;
 const FEED_LINES = 40;
 
@@ -25,6 +26,7 @@ export class KeysView {
     this.onScreen = new IntersectionObserver((entries) => {
       for (const entry of entries) entry.target.isOnScreen = entry.isIntersecting;
       this.loadPreviews();
+      if (!this.isLabeling) this.restartLabels?.();
     });
     this.limit = PAGE_ROWS;
     this.path = h("p", { class: "path", role: "navigation", "aria-label": "Parent folders" });
@@ -105,6 +107,11 @@ export class KeysView {
     this.signal = signal;
     this.navigate(query);
     this.restart = repeat((attempt) => this.follow(attempt), (error) => this.explain(error), signal);
+    // `follow` reports an outage, so a failure only removes the labels.
+    this.restartLabels = repeat((attempt) => this.loadLabels(attempt), () => {
+      for (const row of this.rows.values()) row.isSettled = false;
+      for (const label of this.list.querySelectorAll(".label")) setText(label, "");
+    }, signal);
   }
 
   navigate(query) {
@@ -225,8 +232,9 @@ export class KeysView {
     reconcile(this.list, rows.map(([name]) => name), (name) => {
       const isFolder = Boolean(this.rows.get(name).size);
       const item = h("li", { class: isFolder ? "folder" : null }, h("a", { href: this.hashOf(isFolder ? { prefix: name } : { key: name }) },
-        h("span", { class: "name" }, keyName(name)), h("span", { class: "preview", translate: false }), h("span", { class: "version" })));
-      if (!isFolder) this.onScreen.observe(item);
+        h("span", { class: "name" }, keyName(name)), h("span", { class: "preview", translate: false }), h("span", { class: "label" }),
+        h("span", { class: "version" })));
+      this.onScreen.observe(item);
       return item;
     });
     rows.forEach(([, row], at) => {
@@ -258,13 +266,31 @@ export class KeysView {
   loadPreviews() {
     for (const item of this.list.children) {
       const row = this.rows.get(item.dataset.name);
-      if (!item.isOnScreen || !row || row.preview !== undefined || row.isLoading) continue;
+      if (!item.isOnScreen || !row || row.size || row.preview !== undefined || row.isLoading) continue;
       row.isLoading = true;
       call("kv/range", { key: toBase64(row.key) }, this.following).then(({ kvs }) => {
         row.preview = preview(fromBase64(kvs?.[0].value)).text;
         if (this.rows.get(item.dataset.name) === row) setPreview(item.firstChild, row.preview);
       }, () => {
         row.isLoading = false; // the next redraw retries, and `follow` reports an outage
+      });
+    }
+  }
+
+  /** Ask the member which rows on screen belong to locks or queues. A waiter's turn or a delay's end comes without an event. */
+  async loadLabels(signal) {
+    const shown = Array.from(this.list.children, (item) => [item.querySelector(".label"), item.isOnScreen && this.rows.get(item.dataset.name)])
+      .filter(([, row]) => row && !row.isSettled).slice(0, LABELED_ROWS);
+    if (!shown.length) return;
+    const groups = { keys: shown.filter(([, row]) => !row.size), folders: shown.filter(([, row]) => row.size) };
+    const query = Object.fromEntries(Object.entries(groups).map(([name, group]) => [name, group.map(([, row]) => toBase64(row.key))]));
+    this.isLabeling = true;
+    const reply = await inspect("labels", query, signal).finally(() => (this.isLabeling = false));
+    for (const [name, group] of Object.entries(groups)) {
+      group.forEach(([label, row], at) => {
+        const found = reply[name][at];
+        row.isSettled = !(row.size ? found : found?.warning);
+        setText(label, found?.text ?? "");
       });
     }
   }
