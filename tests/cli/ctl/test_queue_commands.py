@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 from contextlib import asynccontextmanager
+from random import Random
 from unittest.mock import patch
 
 import pytest
@@ -14,6 +15,7 @@ from tests.client.recipes.queue_contents import HOUR, fill, put_old, values
 from trioetcd.api import messages as m
 from trioetcd.client import Queue, prefix_end
 from trioetcd.client.blocks import background
+from trioetcd.testing.network import Latency
 
 AS_APP = "--user=app:password"
 
@@ -100,7 +102,10 @@ async def test_no_name_value_or_worker_reaches_the_terminal_as_a_control_code(au
         assert await values(queue) == [value, value]
 
 
-async def test_undo_reverses_a_clear_beside_busy_workers_without_repeating_their_jobs(autojump_clock, monkeypatch):
+@pytest.mark.parametrize("cost_max", [300_000, 2000])
+async def test_undo_reverses_a_clear_without_repeating_the_jobs_of_busy_workers(autojump_clock, monkeypatch, cost_max):
+    """With small transactions, it takes several revisions, and jobs finish in between."""
+
     async def work():
         while True:
             async with queue.work() as item:
@@ -108,16 +113,18 @@ async def test_undo_reverses_a_clear_beside_busy_workers_without_repeating_their
             done.append(item)
 
     monkeypatch.setattr("trioetcd.client.recipes.queues.removal._HEAD_ITEMS", 64)
+    monkeypatch.setattr("trioetcd.client.recipes.queues.removal._TRANSACTION_COST_MAX", cost_max)
     async with world_with_user(b"app/jobs/", b"app/__jobs/") as world:
         queue, done = world.root.queue("app/jobs"), []
-        await world.etcd.slow_disk(0, 0.005)
         await fill(world.root, "app/jobs", 300)
+        await world.etcd.slow_disk(0, 0.005)
         await fill(world.root, "app/jobs/failed", 3)
         async with background() as nursery:
             for _ in range(3):
                 nursery.start_soon(work)
+            world.etcd.cluster.network.transit = Latency(0.002, Random(0))
             output = await world.succeed(f"queue clear app/jobs --yes {AS_APP}")
-            assert (await queue.qsize(), output.count("trioetcd undo")) == (0, 1)
+            assert (await queue.qsize(), "," in re.search(r"trioetcd undo (\S+)", output)[1]) == (0, cost_max == 2000)
             await trio.sleep(1)
         assert f"Deleted {300 - len(done)} items." in output
         assert done
@@ -149,8 +156,7 @@ async def test_undo_restores_every_kind_of_item_with_its_attempts_while_another_
             cleared = json.loads(result.stdout)
             assert (cleared["deleted"], len(cleared["revisions"])) == (7, 4 if cost_max == 200 else 1)
             assert await values(queue) == [b"held"]
-            (undo,) = cleared["undo"]
-            await paste(world, f"  {undo}")
+            await paste(world, f"  {cleared['undo']}")
             assert await contents(queue) == before
 
 

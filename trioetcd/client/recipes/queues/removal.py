@@ -1,7 +1,7 @@
 """Deletes items that no worker has: one for `remove`, or all for `clear`.
 
-`clear` deletes in one revision if it can. `undo` then reverses exactly that, whereas a series of revisions would also
-contain the jobs that workers finished in between, and undoing it would repeat them.
+`clear` deletes in as few revisions as it can, usually one, because `undo` must name each. A range from the first to
+the last would also contain the jobs that workers finished in between, and undoing it would repeat them.
 
 One transaction cannot name each item of a long queue. So it has a nested transaction for each of the first items,
 which workers may be taking, and one for each run of the others. A run is a range in which a scan has found only items.
