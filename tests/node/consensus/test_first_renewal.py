@@ -140,5 +140,27 @@ async def test_a_new_leader_does_not_wait_for_a_backlog_that_shrinks_steadily(au
         await move_leader(cluster, new)
         assert await renew(new, lease_id) == (0 if is_revoked else TTL)
         unapplied_count = new.parts.driver.status().commit - new.parts.applier.applied_index
-        assert unapplied_count == 0 if is_revoked else unapplied_count > 40
+        assert lease_id not in new.parts.machine.leases if is_revoked else unapplied_count > 40
+        speed_up(cluster)
+
+
+@pytest.mark.parametrize("is_new_leader", [False, True])
+@pytest.mark.parametrize("is_granted", [False, True])
+async def test_a_missing_lease_waits_only_for_its_own_grant(autojump_clock, monkeypatch, is_new_leader, is_granted):
+    """Steady writes keep a backlog from ever ending."""
+    monkeypatch.setattr(applier, "SLICE_ENTRIES_MAX", 1)
+    async with MemoryCluster(3) as cluster:
+        leader = await cluster.wait_leader()
+        writer = cluster.others(leader)[0]
+        slow = cluster.others(leader)[1] if is_new_leader else leader
+        await slow_down(cluster, [slow], 0.1)
+        for _ in range(30):
+            await writer.services.kv.put(m.PutRequest(key=b"k", value=bytes(1000)), ANYONE)
+        if is_granted:
+            await writer.services.lease.lease_grant(m.LeaseGrantRequest(ID=7, TTL=TTL), ANYONE)
+        await trio.sleep(0.01)
+        if is_new_leader:
+            await move_leader(cluster, slow)
+        assert await renew(slow, 7) == (TTL if is_granted else 0)
+        assert is_granted or slow.parts.driver.status().commit - slow.parts.applier.applied_index > 10
         speed_up(cluster)

@@ -1,4 +1,4 @@
-"""Finds the leases that a leader may renew before it has applied its log, because no unapplied entry ends them.
+"""Finds the renewals that a leader may answer before it has applied its log, because no unapplied entry affects them.
 
 A leader only appends to its log, so each entry is read once per term. A new leader may have a long backlog, which is
 read in slices.
@@ -18,15 +18,16 @@ from trioetcd.storage.requests import RaftRequest
 _REQUESTS_PER_SLICE: Final = 1_000
 
 
-class UnappliedEnds:
-    """The entries of a leader's log that end or shorten leases."""
+class UnappliedChanges:
+    """The entries of a leader's log that grant, end or shorten leases."""
 
     def __init__(self, driver: RaftDriver) -> None:
         self._driver = driver
         self._reading = trio.Lock()
         self._term = 0
         self._read_index = 0
-        self._ended_at: dict[int, int] = {}  # the index of the last such entry, by lease ID
+        self._granted_at: dict[int, int] = {}  # the index of the last such entry, by lease ID
+        self._ended_at: dict[int, int] = {}
         self._all_ended_at = 0
 
     async def read_log(self, term: int) -> None:
@@ -37,9 +38,10 @@ class UnappliedEnds:
         async with self._reading:
             while driver.is_leader_of(term) and (self._term, self._read_index) != (term, driver.last_index):
                 if self._term != term:
-                    self._term, self._read_index, self._ended_at, self._all_ended_at = term, 0, {}, 0
+                    self._term, self._read_index, self._all_ended_at = term, 0, 0
+                    self._granted_at, self._ended_at = {}, {}
                 applied, last, count = driver.applied_index, driver.last_index, 0
-                self._ended_at = {lease_id: index for lease_id, index in self._ended_at.items() if index > applied}
+                self._granted_at, self._ended_at = _after(self._granted_at, applied), _after(self._ended_at, applied)
                 for index, requests in driver.requests_after(max(applied, self._read_index)):
                     self._note(index, requests)
                     if (count := count + len(requests)) >= _REQUESTS_PER_SLICE:
@@ -50,15 +52,22 @@ class UnappliedEnds:
     def _note(self, index: int, requests: Sequence[RaftRequest]) -> None:
         for op, _, _ in requests:
             self._ended_at[lease_ended_by(op)] = index
-            if isinstance(op, LeasesRemaining) and op.term != self._term:
+            if isinstance(op, m.LeaseGrantRequest):
+                self._granted_at[op.ID] = index
+            elif isinstance(op, LeasesRemaining) and op.term != self._term:
                 self._ended_at.update((checkpoint.ID, index) for checkpoint in op.checkpoints)
             elif _may_stop_renewals(op):
                 self._all_ended_at = index
         self._read_index = index
 
-    def spares(self, lease_id: int) -> bool:
-        """Return whether a lease could still be renewed once the whole log is applied. Call right after `read_log`."""
-        return max(self._all_ended_at, self._ended_at.get(lease_id, 0)) <= self._driver.applied_index
+    def spares(self, lease_id: int, *, exists: bool) -> bool:
+        """Return whether a renewal would get the same answer once the log is applied. Call right after `read_log`."""
+        changed_at = self._ended_at if exists else self._granted_at
+        return max(self._all_ended_at, changed_at.get(lease_id, 0)) <= self._driver.applied_index
+
+
+def _after(indexes: dict[int, int], applied_index: int) -> dict[int, int]:
+    return {lease_id: index for lease_id, index in indexes.items() if index > applied_index}
 
 
 def _may_stop_renewals(op: object) -> bool:
