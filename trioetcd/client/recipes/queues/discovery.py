@@ -13,6 +13,7 @@ from typing import Final
 from trioetcd.api import messages as m
 from trioetcd.client.operations.calls import Calls
 from trioetcd.client.operations.keys import FROM_KEY, prefix_end
+from trioetcd.client.operations.txn import lease_of
 from trioetcd.client.recipes import layouts
 from trioetcd.client.recipes.layouts import Kind, QueueKeys
 from trioetcd.client.recipes.queues.inventory import Cursor, end_of_run
@@ -57,7 +58,12 @@ async def _new_queue(calls: Calls, pair: m.KeyValue, found: set[bytes]) -> bytes
         key = layouts.parse_queue_key(pair.key, pairs[0].value, pairs[0].lease) if pairs else None
     if key is None or key.name in found or key.kind is Kind.OLD_TIMER:  # a timer outlives an item that was removed
         return None
-    return key.name if key.kind is not Kind.POSSIBLE_ITEM or _was_set_aside(QueueKeys(key.name), pair) else None
+    if key.kind is Kind.POSSIBLE_ITEM and not _was_set_aside(QueueKeys(key.name), pair):
+        return None
+    # etcd 3.7 has omitted the lease, without which a namespaced queue's second claim has the form of an item.
+    if key.kind is Kind.ITEM and not (await calls.txn(compare=[lease_of(pair.key) == 0])).succeeded:
+        return None
+    return key.name
 
 
 def _was_set_aside(keys: QueueKeys, pair: m.KeyValue) -> bool:

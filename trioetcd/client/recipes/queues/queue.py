@@ -123,7 +123,8 @@ class Queue[V = bytes]:
         ```
 
         The claimed items come first, with the oldest claim first. The waiting ones follow in the order of delivery, and
-        then the delayed ones. Raises Compacted if that revision is compacted during the iteration.
+        then the delayed ones. Of the items that the server must sort (see `Queue`), more than 200 are only roughly in
+        order. Raises Compacted if the revision is compacted during the iteration.
 
         Args:
             page_size: The number of items to read with each request. Lower it if the values are large.
