@@ -37,6 +37,18 @@ def test_remove_stops_pausing_new_pods_once_none_is_paused(
     assert (tmp_path / "changes").read_text().split()[-1] == last
 
 
+def test_a_command_keeps_its_temporary_files_on_the_volume(tmp_path: Path) -> None:
+    """The copy of an unfinished `undo` would otherwise be lost with the container."""
+    kubectl = KUBECTL.replace("exec*) cat > /dev/null", 'exec*) until [ "$1" = -- ]; do shift; done; shift; exec "$@"')
+    for name, text in (("kubectl", kubectl), ("trioetcd", '#!/bin/sh\necho "$TMPDIR $ETCDCTL_USER $*"')):
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o755)
+    command = [REPOSITORY / "contrib/kubernetes/members.sh", "ctl", "undo", "17"]
+    environment = {"PATH": f"{tmp_path}:{os.defpath}", "ETCDCTL_USER": "root"}
+    output = subprocess.check_output(command, env=environment, cwd=tmp_path, text=True)
+    assert output == "/var/lib/trioetcd root undo 17\n"
+
+
 # Like kubectl 1.34 when it misses a deletion, `delete` never returns if it waits. The old Pods stay for one more poll.
 RECREATING = """#!/bin/sh
 case $* in

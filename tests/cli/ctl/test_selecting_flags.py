@@ -31,6 +31,12 @@ def test_a_second_value_is_refused_by_every_command():
         assert (result.exit_code, f"{flag} takes one value" in result.stderr) == (1, True), (path, result.output)
 
 
+@pytest.mark.parametrize("flag", ["--data-dir", "--name", "--config-file"])
+def test_a_restore_is_not_prepared_for_only_the_last_of_two_members(flag):
+    result = CliRunner().invoke(main, ["restore", __file__, f"{flag}=m1", f"{flag}=m2"])
+    assert (result.exit_code, f"{flag} takes one value" in result.stderr) == (2, True)
+
+
 async def test_the_same_value_or_a_setting_may_be_repeated(autojump_clock):
     async with open_world() as world:
         await world.root.put("k", "v")
