@@ -36,7 +36,8 @@ def test_changes_are_printed_with_their_revisions(server):
         assert history(server, "a/", "--prefix") == (0, "".join(lines), "")
         assert history(server, "a/1", "--rev=3") == (0, lines[2], "")
         assert history(server, "b", "--hex") == (0, "5\tPUT\t\\x62\t\n", "")
-        assert history(server, "never") == (0, "", "")
+        hint = "Found no change of the key 'never' itself. For the keys that start with it, add --prefix.\n"
+        assert history(server, "never") == (0, "", hint)
         put = {"type": "PUT", "version": 1}
         assert [*map(json.loads, history(server, "a/", "--prefix", "--write-out=json")[1].splitlines())] == [
             {**put, "revision": 2, "create_revision": 2, "key": "a/1", "value": "grün", "lease": f"{31:016x}"},

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 import trio
+from click.testing import CliRunner
 
 from tests.cli.virtual_commands import open_world
 from tests.tools.keys.repairs import (
@@ -23,6 +24,7 @@ from tests.tools.keys.repairs import (
     slow_down_writes,
     use_small_cluster,
 )
+from trioetcd.cli import main
 from trioetcd.client import Client
 from trioetcd.client.blocks import background
 from trioetcd.node.compaction import when_full
@@ -89,7 +91,7 @@ async def test_the_later_of_two_deletions_is_refused_with_the_command_for_both(
         line = f"undo {await lose(client, 'app/b', 33)}"
         preview, result = await world.run(f"{line} --dry-run"), await world.run(line)
         assert (preview.exit_code, result.exit_code, await contents(client)) == (1, 1, {})
-        assert (": 33 keys\n" in result.stderr, preview.stderr.endswith(result.stderr)) == (True, True)
+        assert (": 33 keys\n" in result.stderr, named_command(preview) == named_command(result)) == (True, True)
         assert [*world.temporary.iterdir()] == []
         await world.succeed(named_command(result))
         assert await contents(client) == folder(name, 33) | folder("app/b", 33)
@@ -105,6 +107,75 @@ async def test_the_rest_of_the_same_deletion_is_protected_until_it_is_given_up(a
         await world.succeed(f"{line} --exclude b/ --dry-run")
         await world.succeed(f"{line} --allow-compaction")
         assert await contents(client) == folder("a", 50)
+
+
+async def loop_around(client, name, action):
+    """Create a folder, and delete it key by key, with `action` in between."""
+    await fill(client, keys := folder(name, 33))
+    for number, key in enumerate(keys):
+        await client.delete(key)
+        if number == 10:
+            await action()
+
+
+@pytest.mark.usefixtures("small_batches")
+@pytest.mark.parametrize("name", ["app/a", "app"])
+async def test_the_named_command_omits_the_jobs_that_were_finished_during_a_loop(autojump_clock, monkeypatch, name):
+    async with open_world() as world:
+        client = await open_small(world, monkeypatch)
+        await (queue := client.queue("app/jobs")).put(b"finished")
+        await loop_around(client, name, queue.get)
+        for value in folder("", 33).values():
+            await queue.put(value)
+        await world.succeed(named_command(await world.run(f"undo {await delete(client, 'app/jobs/')}")))
+        assert (await queue.qsize(), (await contents(client)).keys() >= folder(name, 33).keys()) == (33, True)
+
+
+@pytest.mark.usefixtures("small_batches")
+async def test_the_named_command_undoes_no_overwrite_in_the_other_revisions(autojump_clock, monkeypatch):
+    async with open_world() as world:
+        client = await open_small(world, monkeypatch)
+        await put_all(client, {"app/b/password": "old", "app/b/k": "right"})
+        await loop_around(client, "app/a", lambda: client.put("app/b/password", "new"))
+        await fill(client, folder("app/b/x", 33))
+        first = (await client.put("app/b/k", "wrong")).header.revision
+        line = f"undo {first}..{await delete(client, 'app/b/x/')} --overwrites --prefix app/b/"
+        await world.succeed(named_command(await world.run(line)))
+        settings = {b"app/b/password": b"new", b"app/b/k": b"right"}
+        assert await contents(client) == folder("app/a", 33) | folder("app/b/x", 33) | settings
+
+
+@pytest.mark.usefixtures("small_batches")
+async def test_a_folder_that_was_used_between_its_deletions_comes_back_completely(autojump_clock, monkeypatch):
+    async with open_world() as world:
+        client = await open_small(world, monkeypatch)
+        await lose(client, "app/data/a", 16, is_loop=True)
+        await lose(client, "app/data/b", 16)
+        await client.put("app/data/temporary", "")
+        await client.delete("app/data/temporary")
+        await world.succeed(named_command(await world.run(f"undo {await lose(client, 'app/c', 34)}")))
+        assert await contents(client) == folder("app/c", 34) | folder("app/data/a", 16) | folder("app/data/b", 16)
+
+
+@pytest.mark.usefixtures("small_batches")
+async def test_a_command_with_the_only_copy_is_not_refused(autojump_clock, monkeypatch):
+    async def compact_first(forecast, *arguments, losses=endangered.Forecast.losses):
+        await client.compact(int(revision) + 1)
+        return await losses(forecast, *arguments)
+
+    async with open_world() as world:
+        client = await open_small(world, monkeypatch)
+        revision = await lose(client, "app/b", 10)
+        await lose(client, "app/a", 40)
+        await fill(client, folder("c", 35))
+        monkeypatch.setattr(endangered.Forecast, "losses", compact_first)
+        await world.succeed(f"undo {revision}")
+        assert await contents(client) == folder("app/b", 10) | folder("c", 35)
+
+
+@pytest.mark.parametrize("words", ["3,5 --overwrites", "3 --also 5", "3 --also x:app/"])
+def test_an_unclear_list_of_mistakes_is_refused(words):
+    assert CliRunner().invoke(main, ["undo", *words.split(), "--endpoints=127.0.0.1:1"]).exit_code == 128
 
 
 async def test_a_repair_that_fills_the_memory_quota_is_refused(autojump_clock, monkeypatch):
@@ -285,6 +356,21 @@ async def test_a_key_that_was_seen_to_exist_stays_deleted(autojump_clock, monkey
         after_writes(monkeypatch, world, act)
         await world.succeed(line)
         assert [*await contents(world.root)] == [*JOBS][:-1]
+
+
+@pytest.mark.usefixtures("small_batches")
+async def test_a_command_that_was_overtaken_before_its_turn_runs_no_job_twice(autojump_clock, monkeypatch):
+    async def start_slowly(plan, file, start=Undo.start, **options):
+        await start(plan, file, **options)
+        await trio.sleep(delays.pop())
+
+    async with open_world() as world, background() as nursery:
+        line, runs, delays = await lose_jobs(world), Counter(), [0, 0.5]
+        monkeypatch.setattr(Undo, "start", start_slowly)
+        nursery.start_soon(work, world.root, runs)
+        await run_together(line, line, delays=[0, 0.1])
+        await trio.sleep(1)
+        assert runs == dict.fromkeys(JOBS, 1)
 
 
 async def test_a_killed_command_delays_the_next_until_its_lease_expires(autojump_clock):

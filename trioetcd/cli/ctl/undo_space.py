@@ -1,6 +1,7 @@
 """Refuses an `undo` whose writes would compact other deleted keys, and names the command that repairs them all."""
 
 import os
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import takewhile
@@ -12,9 +13,9 @@ from trioetcd.cli.ctl.command import Invocation
 from trioetcd.cli.ctl.exits import Refusal
 from trioetcd.cli.ctl.key_reports import FOLDERS_MAX, folder_rows
 from trioetcd.client import PermissionDenied
-from trioetcd.tools.keys.endangered import Forecast, Loss, Quota, top_folder
+from trioetcd.tools.keys.endangered import Forecast, Loss, Quota
 from trioetcd.tools.keys.from_history import Undo
-from trioetcd.tools.keys.selection import Mistake, merged
+from trioetcd.tools.keys.selection import Mistake, Span
 
 _MEMORY_KEYS_MIN: Final = 100
 """Fewer keys take less memory than the member's measurements vary by."""
@@ -23,16 +24,16 @@ _MEMORY_KEYS_MIN: Final = 100
 async def endangering(call: Invocation, plan: Undo, mistake: Mistake, flags: Sequence[str]) -> Refusal | None:
     """Return the refusal, if there is a reason. `flags` are repeated in the command that it names."""
     count, size_bytes = plan.remaining()
-    if not (count and await plan.is_readable(mistake.spans[0].first - 1)):  # then it is too late for one command
-        return None
-    quotas = await _read_quotas(call, count, size_bytes)
-    if not (losses := await Forecast(call.client, mistake, plan).losses(quotas, count, size_bytes)):
+    quotas = await _read_quotas(call, count, size_bytes) if count else ()
+    losses = await Forecast(call.client, mistake, plan.__contains__).losses(quotas, count, size_bytes)
+    # This is checked last. Once its own history is gone, the command has the only copy, and no other can replace it.
+    if not (losses and await plan.is_readable(mistake.first - 1)):
         return None
     return Refusal(
         "nothing was written, because this repair nearly fills a quota, and the compaction that follows would discard "
         f"these other deleted keys:{folder_rows({loss.folder: loss.key_count for loss in losses})}\n"
         "If they may stay deleted, add --allow-compaction. To put them back too, run:\n"
-        f"  {call.settings.command_line('undo', *_arguments(mistake, losses, plan.has_lease), *flags)}"
+        f"  {call.settings.command_line('undo', *_arguments(mistake, losses), *flags)}"
     )
 
 
@@ -64,16 +65,25 @@ async def _read_quotas(call: Invocation, count: int, size_bytes: int) -> set[Quo
     return set() if releases == {None} else quotas
 
 
-def _arguments(mistake: Mistake, losses: Sequence[Loss], own_keys: Iterable[bytes]) -> list[str]:
-    """One range would also cover the revisions in between, and would omit the keys that those created."""
-    spans = merged([*mistake.spans, *(span for loss in losses for span in loss.spans)])
-    words, prefixes = [",".join(map(str, spans))], {*mistake.selection.prefixes}
-    if prefixes == {b""}:
-        prefixes = _typeable(map(top_folder, own_keys))
-    prefixes |= _typeable(loss.folder for loss in losses)
-    words += [f"--prefix={os.fsdecode(prefix)}" for prefix in sorted(prefixes)]
-    words += [f"--exclude={os.fsdecode(prefix)}" for prefix in mistake.selection.excluded]
-    return words + ["--overwrites"] * mistake.overwrites
+def _arguments(mistake: Mistake, losses: Sequence[Loss]) -> list[str]:
+    """Repeat the mistake, and add each loss with only its own revisions, because others may have finished jobs."""
+    folders, spans = defaultdict[Span, list[bytes]](list), defaultdict[bytes, list[Span]](list)
+    for loss in losses:
+        for span in loss.spans:
+            folders[span].append(loss.folder)
+    added = [(span, prefix) for span, names in folders.items() for prefix in _typeable(names)]
+    for span, prefix in (*mistake.also, *added):
+        spans[prefix].append(span)
+    selection, words = mistake.selection, [_listed(mistake.spans)]
+    if selection.prefixes != (b"",) or any(span.is_range for span in mistake.spans):
+        words += [f"--prefix={os.fsdecode(prefix)}" for prefix in selection.prefixes]
+    words += [f"--exclude={os.fsdecode(prefix)}" for prefix in selection.excluded]
+    words += ["--overwrites"] * mistake.overwrites
+    return words + [f"--also={_listed(spans[prefix])}:{os.fsdecode(prefix)}" for prefix in sorted(spans)]
+
+
+def _listed(spans: Iterable[Span]) -> str:
+    return ",".join(map(str, sorted(spans)))
 
 
 def _typeable(folders: Iterable[bytes]) -> set[bytes]:

@@ -10,10 +10,10 @@ revisions in a folder that gained no key meanwhile and is no queue.
 """
 
 import re
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
-from itertools import accumulate, batched
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
+from itertools import accumulate, batched, groupby
 from typing import Final, NamedTuple
 
 from trioetcd.api import messages as m
@@ -23,7 +23,7 @@ from trioetcd.client.recipes.layouts import Kind, classify
 from trioetcd.storage.mvcc.footprint import LIST_BYTES, REVISION_BYTES
 from trioetcd.storage.mvcc.records import HEAD_BYTES
 from trioetcd.tools.batches import keys_where
-from trioetcd.tools.keys.selection import Mistake, Span
+from trioetcd.tools.keys.selection import Mistake, Selection, Span, merged
 from trioetcd.tools.keys.writer import OPS_MAX
 
 STORAGE_START_PERCENT: Final = 90
@@ -34,7 +34,6 @@ BINS: Final = 4096
 _MARGIN_PERCENT: Final = 1  # for the error of the estimates
 _LARGE_SHARE: Final = 1 / 32  # of a quota
 _BULK_KEYS: Final = 100
-_REVISIONS_NAMED_MAX: Final = 8
 _TWO_LEVELS: Final = re.compile(rb"/?(?:[^/]*/){0,2}")
 
 
@@ -80,13 +79,14 @@ class Loss(NamedTuple):
     key_count: int
     size_bytes: int
     spans: Sequence[Span]
+    """In order. They delete no other missing key under `folder`, and create none of these."""
 
 
 class Forecast:
-    """`own` has the keys of the repair. Of the other deleted keys, only the names are held in memory."""
+    """`is_own` selects the keys of the repair. Of the other deleted keys, only the names are held in memory."""
 
-    def __init__(self, client: Client, mistake: Mistake, own: Container[bytes]) -> None:
-        self._client, self._mistake, self._own = client, mistake, own
+    def __init__(self, client: Client, mistake: Mistake, is_own: Callable[[bytes], bool]) -> None:
+        self._client, self._mistake, self._is_own = client, mistake, is_own
 
     async def losses(self, quotas: Iterable[Quota], count: int, size_bytes: int) -> list[Loss]:
         """Return the losses that writing `count` keys may cause. One repair of them all endangers no further ones."""
@@ -104,7 +104,7 @@ class Forecast:
     async def _readable_prefixes(self) -> list[bytes]:
         """Return the widest folders around the selection that this user may read."""
         found: list[bytes] = []
-        for prefix in self._mistake.selection.prefixes:
+        for prefix in self._mistake.whole_selection.prefixes:
             folders = [b"", *(prefix[: slash.end()] for slash in re.finditer(rb"/", prefix)), prefix]
             for folder in () if prefix.startswith(tuple(found)) else folders:
                 try:
@@ -135,7 +135,7 @@ class Forecast:
         def is_large(count: int, size_bytes: int) -> bool:
             return any(quota.growth_bytes(count, size_bytes) >= _LARGE_SHARE * quota.limit_bytes for quota in growths)
 
-        bulk = {span.first for span in self._mistake.spans if not span.is_range}
+        bulk = {part.span.first for part in self._mistake.parts if not part.span.is_range}
         bulk |= {
             revision for revision, count in counts.items() if count >= _BULK_KEYS or is_large(count, sizes[revision])
         }
@@ -151,33 +151,33 @@ class Forecast:
         return losses[: _count_reached(losses, growths, freed)]
 
     def _is_other(self, old: m.KeyValue, revision: int) -> bool:
-        selection = self._mistake.selection
-        if old.lease or old.key in self._own or old.key.startswith(selection.excluded):
+        if old.lease or self._is_own(old.key) or old.key not in Selection((b"",), self._mistake.selection.excluded):
             return False
-        return not (old.key in selection and any(first <= revision <= last for first, last in self._mistake.spans))
+        parts = self._mistake.parts
+        return not any(first <= revision <= last and old.key in selection for (first, last), selection, _ in parts)
 
     async def _find_losses(
         self, deletions: Iterable[_Deletion], bulk: Container[int], is_large: Callable[[int, int], bool]
     ) -> list[Loss]:
         """Return the possible mistakes, oldest first."""
         folders: defaultdict[bytes, list[_Deletion]] = defaultdict(list)
+        deeper: defaultdict[bytes, list[int]] = defaultdict(list)  # the revisions of the folders below each
         for deletion in deletions:
-            folders[top_folder(deletion.key)].append(deletion)
+            folders[folder := top_folder(deletion.key)].append(deletion)
+            for outer in {b"", *(folder[: slash.end()] for slash in re.finditer(rb"/", folder))} - {folder}:
+                deeper[outer].append(deletion.revision)
         losses = []
         for folder, found in folders.items():
-            suspects = [deletion for deletion in found if deletion.revision in bulk]
-            if run := [deletion for deletion in found if not (deletion.revision in bulk or deletion.is_job)]:
-                # Every key of a script's loop existed when the loop began. A program's keys come and go.
-                last_created = max(deletion.create_revision for deletion in run)
-                run = [deletion for deletion in run if deletion.revision > last_created]
-                suspects += run if is_large(len(run), sum(deletion.size_bytes for deletion in run)) else ()
-            if missing := await self._still_missing(suspects):
-                revisions = sorted({deletion.revision for deletion in missing})
-                is_few = len(revisions) <= _REVISIONS_NAMED_MAX
-                spans = (
-                    [*map(Span, revisions, revisions, strict=True)] if is_few else [Span(revisions[0], revisions[-1])]
-                )
-                losses.append(Loss(folder, len(missing), sum(deletion.size_bytes for deletion in missing), spans))
+            missing = await self._still_missing([deletion for deletion in found if deletion.revision in bulk])
+            spans = [Span(deletion.revision, deletion.revision) for deletion in missing]
+            barriers = sorted([*deeper[folder], *(deletion.revision for deletion in found if deletion.is_job)])
+            for run in _runs([deletion for deletion in found if not (deletion.revision in bulk or deletion.is_job)]):
+                if is_large(len(run), sum(deletion.size_bytes for deletion in run)):
+                    missing += (lost := await self._still_missing(run))
+                    spans += _spans_between([deletion.revision for deletion in lost], barriers)
+            if missing:
+                size_bytes = sum(deletion.size_bytes for deletion in missing)
+                losses.append(Loss(folder, len(missing), size_bytes, merged(spans)))
         return sorted(losses, key=lambda loss: loss.spans[0])
 
     async def _still_missing(self, deletions: Collection[_Deletion]) -> list[_Deletion]:
@@ -199,6 +199,24 @@ class Forecast:
                     value_sizes[event.key] = len(event.kv.value)
                     for quota, parts in freed.items() if event.kv.version > 1 else ():
                         parts[part] += quota.overwritten_bytes(1, former_bytes)
+
+
+def _runs(deletions: Sequence[_Deletion]) -> Iterator[list[_Deletion]]:
+    """Split the deletions wherever one of their keys was created. A loop only deletes, but a program also creates."""
+    creations = sorted(deletion.create_revision for deletion in deletions)
+    for _, run in groupby(sorted(deletions), key=lambda deletion: bisect_left(creations, deletion.revision)):
+        yield [*run]
+
+
+def _spans_between(revisions: Iterable[int], barriers: Sequence[int]) -> Iterator[Span]:
+    """Cover the sorted revisions with spans that contain no other of the sorted `barriers`."""
+
+    def position(revision: int) -> tuple[int, int]:
+        return bisect_left(barriers, revision), bisect_right(barriers, revision)
+
+    for _, group in groupby(revisions, key=position):
+        covered = [*group]
+        yield Span(covered[0], covered[-1])
 
 
 def _count_reached(losses: Sequence[Loss], growths: dict[Quota, int], freed: dict[Quota, list[int]]) -> int:

@@ -1,6 +1,7 @@
 """The keys and revisions that the user has selected for a repair."""
 
 from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 from trioetcd.client.recipes.layouts import QueueKeys, parse_queue_key
@@ -58,15 +59,36 @@ class Selection:
         return key[: key.find(b"/", len(prefix) + 1) + 1] or prefix
 
 
+class Part(NamedTuple):
+    """Some revisions, and the keys for which they are undone."""
+
+    span: Span
+    selection: Selection
+    overwrites: bool = False
+
+
 @dataclass(frozen=True)
 class Mistake:
-    """What `undo` reverses. The spans are in order, and do not overlap."""
+    """What `undo` reverses. The spans are in order, and do not overlap. With `overwrites`, there is only one."""
 
     spans: tuple[Span, ...]
     selection: Selection
     overwrites: bool
+    also: tuple[tuple[Span, bytes], ...] = ()
+    """Further deletions, each with a prefix of its own."""
+
+    @cached_property
+    def parts(self) -> list[Part]:
+        """A key is taken from the first part that changed it: the one with `overwrites`, or else the latest."""
+        parts = [Part(span, self.selection, self.overwrites) for span in self.spans]
+        parts += [Part(span, Selection((prefix,), self.selection.excluded)) for span, prefix in self.also]
+        return sorted(parts, key=lambda part: (part.overwrites, part.span.last), reverse=True)
 
     @property
-    def has_range(self) -> bool:
-        """True if the revisions may include the work of other programs."""
-        return any(span.is_range for span in self.spans)
+    def first(self) -> int:
+        return min(part.span.first for part in self.parts)
+
+    @property
+    def whole_selection(self) -> Selection:
+        prefixes = {*self.selection.prefixes, *(prefix for _, prefix in self.also)}
+        return Selection(tuple(sorted(prefixes)), self.selection.excluded)
