@@ -16,6 +16,7 @@ from trioetcd.client.recipes import layouts
 from trioetcd.client.recipes.queues import delays
 from trioetcd.client.recipes.queues.backlog import Listing
 from trioetcd.client.recipes.queues.context import QueueContext
+from trioetcd.client.transport.failures import persist
 from trioetcd.util.bounded import put_bounded
 
 _TAKEN_MAX: Final = 256
@@ -104,12 +105,16 @@ class Arrivals:
             await trio.sleep(delays.nap_seconds(listing.none_due_until))
         keys = self._queue.keys
         start, end = keys.after_due(listing.read_at), keys.delayed_range[1]
-        try:
+
+        async def read() -> None:
             async for pair in self._queue.calls.scan(start, range_end=end, keys_only=True, page_size=_FREE_MAX + 1):
                 if keys.is_item(pair.key):
                     changes.add_free(item_id := layouts.id_of(pair.key), pair.mod_revision)
                     if layouts.due_of(item_id) >= changes.complete_until:
                         return
+
+        try:
+            await persist(read, self._queue.random, repeatable=True)  # like the watches, it outlasts an outage
         except Compacted:
             changes.end()
 

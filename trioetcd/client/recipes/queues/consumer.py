@@ -130,7 +130,8 @@ class Consumer:
             if trio.current_time() >= self._deadline:
                 break
             was_woken = await self._wait(listing)
-            listing = await self._read()
+            # The clock can end a wait during an outage, which a watch would have outlasted.
+            listing = await persist(self._read, self._queue.random, repeatable=True, deadline=self._deadline)
             if was_woken and not listing.items:  # another consumer was faster, which costs as much as a collision
                 self._queue.state.contention.collided(self._name, self._window)
                 self._pick_position()
