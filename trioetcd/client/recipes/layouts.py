@@ -280,10 +280,14 @@ class QueueKeys:
         """Return whether a key has the form of an item's, delayed or not. With a lease, it is still no item."""
         return key.startswith(self.items) and bool(_ITEM.fullmatch(key, len(self.items)))
 
-    def delivery_id(self, key: bytes) -> bytes | None:
-        """Return the ID in the key of one of this queue's claims or counters, or None for any other key."""
+    def delivery_id(self, key: bytes, value: bytes) -> bytes | None:
+        """Return the ID in the key of one of this queue's counters or copied claims, or None for any other key.
+
+        The claims of `jobs` are named like the items of `__jobs`, so only the value shows that a key is a claim.
+        """
         item_id = id_of(key)
-        return item_id if is_item_id(item_id) and key in self.all_claims(item_id) + self.all_counters(item_id) else None
+        is_claim = key in self.all_claims(item_id) and _PROCESS.fullmatch(value)
+        return item_id if is_item_id(item_id) and (is_claim or key in self.all_counters(item_id)) else None
 
     def revision_in(self, key: bytes) -> int | None:
         """Return the revision that `new_item` has put into a key, or None for any other key of `own_range`."""

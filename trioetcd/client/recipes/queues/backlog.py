@@ -123,7 +123,7 @@ class Backlog:
         return [
             pair.key
             for pair in deliveries
-            if (item_id := self._keys.delivery_id(pair.key)) is not None
+            if (item_id := self._keys.delivery_id(pair.key, pair.value)) is not None
             and item_id not in in_use
             and layouts.due_of(item_id) <= now  # or else a consumer whose clock is ahead has delivered it
         ]

@@ -16,23 +16,23 @@ from trioetcd.client.recipes.layouts import Delay
 from trioetcd.client.transport.stalls import has_mock_clock
 
 SKIPPED_SECONDS: Final[dict[object, float]] = {}
-"""How far each open `MemoryServer` has been advanced. Delays in this process follow the one that is furthest ahead."""
+"""The clock of each open `MemoryServer`, as an offset. Delays in this process follow the one that is furthest ahead."""
 _SECONDS_MAX: Final = 9_000_000_000
 _MICROSECONDS: Final = 1_000_000
 _NAP_SECONDS: Final = (0.001, 1.0)
 
 
 def now() -> int:
-    return int(((trio.current_time() if has_mock_clock() else time.time()) + _skipped()) * _MICROSECONDS)
+    return int(((trio.current_time() if has_mock_clock() else time.time()) + skipped_seconds()) * _MICROSECONDS)
 
 
-def _skipped() -> float:
+def skipped_seconds() -> float:
     return max([0, *SKIPPED_SECONDS.values()])
 
 
 def _lead() -> int:
     """Return how far `now` is ahead of the program's `time.time`. That is 0 except in tests."""
-    seconds = _skipped() + (trio.current_time() - time.time() if has_mock_clock() else 0)
+    seconds = skipped_seconds() + (trio.current_time() - time.time() if has_mock_clock() else 0)
     return math.ceil(seconds * 1000) * 1000  # coarse, because each reading moves a virtual wall clock
 
 
