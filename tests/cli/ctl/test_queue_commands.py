@@ -102,7 +102,7 @@ async def test_no_name_value_or_worker_reaches_the_terminal_as_a_control_code(au
         assert await values(queue) == [value, value]
 
 
-@pytest.mark.parametrize("cost_max", [300_000, 2000])
+@pytest.mark.parametrize("cost_max", [25_000, 200])
 async def test_undo_reverses_a_clear_without_repeating_the_jobs_of_busy_workers(autojump_clock, monkeypatch, cost_max):
     """With small transactions, it takes several revisions, and jobs finish in between."""
 
@@ -124,7 +124,7 @@ async def test_undo_reverses_a_clear_without_repeating_the_jobs_of_busy_workers(
                 nursery.start_soon(work)
             world.etcd.cluster.network.transit = Latency(0.002, Random(0))
             output = await world.succeed(f"queue clear app/jobs --yes {AS_APP}")
-            assert (await queue.qsize(), "," in re.search(r"trioetcd undo (\S+)", output)[1]) == (0, cost_max == 2000)
+            assert (await queue.qsize(), "," in re.search(r"trioetcd undo (\S+)", output)[1]) == (0, cost_max == 200)
             await trio.sleep(1)
         assert f"Deleted {300 - len(done)} items." in output
         assert done
@@ -133,7 +133,7 @@ async def test_undo_reverses_a_clear_without_repeating_the_jobs_of_busy_workers(
         assert await world.root.queue("app/jobs/failed").qsize() == 3
 
 
-@pytest.mark.parametrize("cost_max", [300_000, 200])
+@pytest.mark.parametrize("cost_max", [25_000, 20])
 async def test_undo_restores_every_kind_of_item_with_its_attempts_while_another_is_claimed(autojump_clock, cost_max):
     async with world_with_user(b"app/jobs/", b"app/__jobs/") as world:
         queue = world.root.queue("app/jobs")
@@ -154,7 +154,7 @@ async def test_undo_restores_every_kind_of_item_with_its_attempts_while_another_
                 result = await world.run(f"queue clear app/jobs --yes {AS_APP} -w json")
             assert "deletes 5 waiting and 2 delayed items, and leaves 1 claimed." in result.stderr
             cleared = json.loads(result.stdout)
-            assert (cleared["deleted"], len(cleared["revisions"])) == (7, 4 if cost_max == 200 else 1)
+            assert (cleared["deleted"], len(cleared["revisions"])) == (7, 4 if cost_max == 20 else 1)
             assert await values(queue) == [b"held"]
             await paste(world, f"  {cleared['undo']}")
             assert await contents(queue) == before

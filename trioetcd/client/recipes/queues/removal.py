@@ -1,7 +1,7 @@
 """Deletes items that no worker has: one for `remove`, or all for `clear`.
 
-`clear` deletes in as few revisions as it can, usually one, because `undo` must name each. A range from the first to
-the last would also contain the jobs that workers finished in between, and undoing it would repeat them.
+`clear` deletes in a few large transactions, because `undo` must name each revision. A range from the first to the last
+would also contain the jobs that workers finished in between, and undoing it would repeat them.
 
 One transaction cannot name each item of a long queue. So it has a nested transaction for each of the first items,
 which workers may be taking, and one for each run of the others. A run is a range in which a scan has found only items.
@@ -36,9 +36,9 @@ from trioetcd.client.transport.failures import Meaning, meaning_of
 _HEAD_ITEMS: Final = 512
 """Consumers choose among the first 128 unclaimed items, and advance while the transaction is on its way."""
 _RUN_ITEMS_MAX: Final = 10_000
-_PART_COST_MIN: Final = 100
-_TRANSACTION_COST_MAX: Final = 300_000
-"""A part costs its number of items, or the minimum. This bounds the size of a request, and a member's memory for it."""
+_PART_COST_MIN: Final = 10
+_TRANSACTION_COST_MAX: Final = 25_000
+"""A part costs its number of items, or the minimum. etcd applies no other write meanwhile, for about 0.4 s."""
 _NESTED_MAX: Final = 32
 """The levels of a nested transaction share the 128 operations of `--max-txn-ops`."""
 
@@ -235,7 +235,7 @@ def _batches(parts: Sequence[_Part]) -> Iterator[list[_Part]]:
     batch, total = list[_Part](), 0
     for part in parts:
         cost = max(part.run_items, _PART_COST_MIN)
-        if total + cost > _TRANSACTION_COST_MAX:
+        if batch and total + cost > _TRANSACTION_COST_MAX:
             yield batch
             batch, total = [], 0
         batch.append(part)
