@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field, make_dataclass, replace
 from functools import partial
 from random import Random
-from typing import Annotated, Any, Literal, Union
+from typing import Annotated, Any, Final, Literal, NamedTuple, NotRequired, Required, TypedDict, Union
 from uuid import UUID
 
 import msgspec
@@ -127,6 +127,14 @@ def test_the_tag_of_msgspec_permits_new_fields(is_array):
         transfer(newer(7, 1), newer, old)
 
 
+def test_the_tag_of_msgspec_reads_older_values_only_at_the_top():
+    mail = msgspec.defstruct("Mail", [("to", str)], tag=True)
+    union = mail | msgspec.defstruct("Purge", [("days", int)], tag=True)
+    assert read(b'{"to":"a"}', union) == mail("a")
+    with pytest.raises(InvalidValue, match="type"):
+        read(b'[{"to":"a"}]', list[union])
+
+
 def test_a_tag_that_init_does_not_take_is_stored():
     ping, pong = (record("dataclass", one, kind=(Literal[one], field(default=one, init=False))) for one in "ab")
     assert transfer(pong(), ping | pong, ping | pong) == pong()
@@ -210,6 +218,88 @@ def test_other_members_are_read_as_before(library):
     assert read(b'[{"days":1,"new":1},"a"]', list[purge | UUID | str]) == [purge(days=1), "a"]
     number, text = record(library, "Number", it=int), record(library, "Text", it=str)
     assert transfer(text(it="a"), number | text, number | text) == text(it="a")
+
+
+@for_each_library
+def test_members_that_differ_only_in_the_records_inside_them_do_not_guess(library):
+    make = partial(record, library)
+    purge, mail, refund = make("Purge", days=(int, 30)), make("Mail", to=str), make("Refund", order=int)
+    for inner in ("generic", "list", "dict"):
+        (purges, _, _), (mails, wrap, _), (refunds, _, _) = map(PLACES[inner], (purge, mail, refund))
+        for place in {"dataclass", "model"}.intersection(places(library)):
+            assert transfer(wrap(mail(to="a")), purges | mails, purges | mails, place) == wrap(mail(to="a"))
+            with pytest.raises(InvalidValue, match="Purge has no field 'order'"):
+                transfer(wrap(refund(order=7)), refunds, purges | mails, place)
+
+
+class Step(NamedTuple):
+    action: Purge | Mail
+
+
+class Order(TypedDict):
+    action: NotRequired[Purge | Mail]
+
+
+class Bounded[T: Purge | Mail](pydantic.BaseModel):
+    action: T
+
+
+@pytest.mark.parametrize(
+    ("kind", "data"),
+    [
+        (Step, '[{"order":7}]'),
+        (Order, '{"action":{"order":7}}'),
+        (Bounded, '{"action":{"order":7}}'),
+        (record("dataclass", "Job", action=Final[Purge | Mail]), '{"action":{"order":7}}'),
+        (Purge | pydantic.RootModel[Mail], '{"order":7}'),
+        (Purge | Annotated[Mail | Batch, "others"], '{"order":7}'),
+        (Purge | dict[str, str], '{"order":7}'),
+        (TypedDict("Purge", {"days": int}, total=False) | TypedDict("Mail", {"to": str}), '{"order":7}'),
+    ],
+    ids=["NamedTuple", "NotRequired", "bound", "Final", "RootModel", "Annotated", "dict", "TypedDict"],
+)
+def test_no_other_type_hides_a_union_in_a_model(kind, data):
+    with pytest.raises(InvalidValue, match="Purge has no field 'order'"):
+        read(b'{"content":%b}' % data.encode(), record("model", "Outer", content=kind))
+
+
+def test_a_tag_may_be_final_or_required():
+    class Letter(TypedDict):
+        kind: Required[Literal["mail"]]
+
+    purge, mail = record("dataclass", "Purge"), record("dataclass", "Mail", kind=Final[Literal["mail"]])
+    outer = record("model", "Outer", content=Letter | Purge)
+    assert read(b'{"content":{"kind":"mail","new":1}}', outer).content == {"kind": "mail"}
+    assert read(b'{"kind":"mail","new":1}', mail | purge) == mail(kind="mail")
+
+
+@pytest.mark.parametrize("place", ["alone", "model"])
+def test_a_value_that_only_one_member_could_have_stored_is_read(place):
+    class Event(pydantic.BaseModel, extra="allow"):
+        level: int = 0
+
+    by_id, by_name = record("model", "ById", key=int), record("model", "ByName", key=str)
+    union = by_id | by_name | Event
+    for value in (by_id(key=1), by_name(key="1"), Event(host="a")):
+        assert transfer(value, union, union, place) == value
+    with pytest.raises(InvalidValue, match="Event has no field 'order'"):
+        read(b'{"order":7}', union)
+
+
+def test_a_validator_may_choose_between_members_with_the_same_fields():
+    start, stop = record("model", "Start", name=str), record("model", "Stop", name=str)
+
+    class Command(pydantic.BaseModel):
+        verb: str
+        details: start | stop
+
+        @pydantic.field_validator("details", mode="before")
+        @classmethod
+        def choose(cls, details, info):
+            return {"start": start, "stop": stop}[info.data["verb"]](**details)
+
+    command = Command(verb="stop", details={"name": "a"})
+    assert transfer(command, Command, Command) == command
 
 
 @dataclass(frozen=True)

@@ -2,11 +2,11 @@
 
 import dataclasses
 from annotationlib import Format
-from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints  # noqa: TID251 # for isinstance
 
 import msgspec
 
-from trioetcd.client.operations.type_aliases import substitute, underlying
+from trioetcd.client.operations.type_aliases import substitute, underlying, without_aliases
 from trioetcd.util.caches import lru_cache_of_any
 
 
@@ -31,13 +31,29 @@ def fields_of(kind: Any) -> list[Field] | None:
         return None if getattr(origin, "__pydantic_root_model__", False) else _pydantic_fields(origin)
     if dataclasses.is_dataclass(origin) or hasattr(origin, "__attrs_attrs__"):
         names = [one.name for one in getattr(origin, "__attrs_attrs__", None) or dataclasses.fields(origin)]
-    elif hasattr(origin, "__required_keys__"):  # a `TypedDict`
-        names = origin.__annotations__
+    elif hasattr(origin, "__required_keys__") or hasattr(origin, "_field_defaults"):  # `TypedDict`, `NamedTuple`
+        names = getattr(origin, "_fields", None) or origin.__annotations__
     else:
         return None
     hints = get_type_hints(origin, include_extras=True, format=Format.FORWARDREF)
     given = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
-    return [Field(name, (name,), substitute(hints.get(name, Any), given)) for name in names]
+    keys: Any = range(len(names)) if issubclass(origin, tuple) else names
+    return [Field(name, (key,), substitute(hints.get(name, Any), given)) for name, key in zip(names, keys, strict=True)]
+
+
+def hint_of(kind: Any, key: str | int) -> Any:
+    """Return the declared type of what a record or a container stores under a key, or at an index."""
+    if (fields := fields_of(kind)) is not None:
+        return next((one.hint for one in fields if key in one.keys), Any)
+    arguments = [one for one in get_args(underlying(kind)) if one is not ...] or [Any]
+    return arguments[key % len(arguments) if isinstance(key, int) else -1]
+
+
+def stored_as(kind: Any) -> Any:
+    """See through an alias, a type variable or a `RootModel`."""
+    if isinstance(kind := without_aliases(kind), TypeVar):
+        return stored_as(kind.__bound__ or Union[kind.__constraints__ or Any])  # noqa: UP007 # a tuple of members
+    return _pydantic_fields(kind)[-1].hint if getattr(kind, "__pydantic_root_model__", False) else kind
 
 
 def _pydantic_fields(kind: Any) -> list[Field]:

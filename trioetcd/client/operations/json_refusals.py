@@ -10,8 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import count, cycle
-from typing import Any, ClassVar, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Any, ClassVar, Final, NamedTuple, Union, get_origin, get_type_hints
 
 from trioetcd.client.operations.json_codecs import (
     UNUSABLE_TYPE,
@@ -27,7 +26,7 @@ from trioetcd.client.operations.json_codecs import (
     is_validated,
     reachable,
 )
-from trioetcd.client.operations.json_fields import fields_of
+from trioetcd.client.operations.json_fields import fields_of, hint_of
 from trioetcd.client.operations.json_unions import TAG_ADVICE
 from trioetcd.client.operations.type_aliases import members_of, name_of, underlying
 
@@ -143,13 +142,12 @@ def _read_back(value: object, kind: Any) -> None:
 
 def _items(value: Any, kind: Any) -> list[tuple[Any, object, Any]]:
     """Return the name or position, the value and the declared type of each part."""
-    arguments = [one for one in get_args(kind) if one is not ...] or [Any]
-    hints = {one.name: one.hint for one in fields_of(kind) or [] if one.name and one.is_written}
     if isinstance(value, Mapping):
-        return [(key, item, hints.get(key, arguments[-1])) for key, item in value.items()]
+        return [(key, item, hint_of(kind, str(key))) for key, item in value.items()]
     if isinstance(value, list | tuple | deque | set | frozenset):
-        return [*zip(count(), value, cycle(arguments))]
-    return [(name, getattr(value, name, None), hint) for name, hint in hints.items()]
+        return [(at, item, hint_of(kind, at)) for at, item in enumerate(value)]
+    fields = [one for one in fields_of(kind) or [] if one.name and one.is_written]
+    return [(one.name, getattr(value, one.name, None), one.hint) for one in fields]
 
 
 def _is_instance(value: object, kind: Any) -> bool:

@@ -1,7 +1,9 @@
 """Sees through `NewType` and the `type` statement."""
 
 from types import NoneType
-from typing import Annotated, Any, Union, get_args, get_origin
+from typing import Annotated, Any, Final, NotRequired, ReadOnly, Required, Union, get_args, get_origin
+
+QUALIFIERS: Final = (Annotated, Final, NotRequired, ReadOnly, Required)
 
 
 def target_of(kind: Any) -> Any:
@@ -29,9 +31,9 @@ def without_aliases(kind: Any) -> Any:
 
 
 def underlying(kind: Any) -> Any:
-    """Also remove `Annotated`."""
+    """Also remove the `QUALIFIERS`."""
     kind = without_aliases(kind)
-    return underlying(get_args(kind)[0]) if get_origin(kind) is Annotated else kind
+    return underlying(get_args(kind)[0]) if get_origin(kind) in QUALIFIERS else kind
 
 
 def members_of(kind: Any) -> list[Any]:
