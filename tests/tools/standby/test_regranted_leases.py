@@ -27,8 +27,8 @@ async def lock_twice(client, lease_id=7):
         await trio.sleep(0.01)
 
 
-def ttl_of(cluster):
-    return machine_of(cluster).leases.find(7).ttl_seconds
+def ttl_of(cluster, lease_id=7):
+    return machine_of(cluster).leases.find(lease_id).ttl_seconds
 
 
 def counting_lookups(pair, lookups):
@@ -67,6 +67,21 @@ async def test_a_poll_finds_the_new_ttl_of_a_lease_without_keys_or_after_a_false
         await grant_again(client, DAY, key)
         await trio.sleep(3.5)
         assert ttl_of(pair.standby) == DAY
+
+
+@pytest.mark.parametrize("regranted", [[7], range(1, 8)], ids=["behind sessions that take locks", "with many others"])
+async def test_a_lease_that_keeps_its_new_key_does_not_wait_for_the_other_suspects(autojump_clock, pair, regranted):
+    client = pair.source_client
+    for lease_id in range(1, 8):
+        await client.lease_grant(60, lease_id=lease_id)
+    async with pair.following():
+        await trio.sleep(0.5)
+        for lease_id in [*range(1, 8)] * 2:
+            await lock_twice(client, lease_id)
+        for lease_id in regranted:
+            await grant_again(client, DAY, f"k{lease_id}", lease_id)
+        await trio.sleep(7.5)
+        assert {ttl_of(pair.standby, one) for one in regranted} == {DAY}
 
 
 async def test_a_slow_poll_does_not_bring_back_the_old_ttl(autojump_clock, pair):

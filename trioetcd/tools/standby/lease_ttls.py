@@ -8,10 +8,11 @@ of leases shows that, and a lookup costs as much as dozens of events. So the lea
     suspect    a key was attached to a bare lease; its TTL is read before that key is copied, or else by a poll
 
 A session that releases and acquires a lock looks like a revocation and a grant. So these lookups are rationed, and a
-lease that keeps raising false alarms waits for a poll.
+lease that keeps raising false alarms waits for a poll. Every other turn goes to the suspect with the oldest witness,
+which a lock's key seldom is. IDs are often granted again together, so a changed TTL lifts the limit for one poll.
 """
 
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable, Mapping
 from itertools import chain, islice
 from typing import Final
@@ -36,6 +37,7 @@ class LeaseTtls:
         self._false_alarms: Counter[int] = Counter()
         self._saved_lookups = float(_SAVED_LOOKUPS_MAX)
         self._polls = 0
+        self._has_seen_change = False
 
     def follow(self, revisions: Iterable[Revision]) -> list[int]:
         """Note the next revisions, and return the leases to look up before they are written."""
@@ -65,8 +67,12 @@ class LeaseTtls:
         turn, waiting = divmod(self._polls, _POLLS_PER_LOOKUP)
         spare = max(int(self._saved_lookups) - _SAVED_LOOKUPS_MAX, 0)
         self._saved_lookups -= spare
-        queues = chain(self._suspects, self._bare) if turn % 2 else chain(self._bare, self._suspects)
-        return self._take([*islice(queues, spare + (not waiting))])
+        held = [one for one in self._witness_of if one in self._suspects]
+        queues = deque[Iterable[int]]([held, self._suspects, held, self._bare])
+        queues.rotate(-turn)
+        count = spare + (not waiting)
+        extra, self._has_seen_change = held * self._has_seen_change, False
+        return self._take([*extra, *islice(dict.fromkeys(chain(*queues)), count)])
 
     def doubtful(self) -> list[int]:
         """Return every suspect, and as many bare leases as can be looked up in a moment."""
@@ -81,6 +87,7 @@ class LeaseTtls:
         news = self.news(found)
         for regranted in filter(self.known.get, news):
             self._saved_lookups += 1
+            self._has_seen_change = True
             del self._false_alarms[regranted]
         self._bare |= dict.fromkeys(one for one in news if one not in self._witness_of)
         self.known |= news
