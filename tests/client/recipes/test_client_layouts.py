@@ -118,3 +118,19 @@ def test_all_spellings_of_a_queues_name_share_their_claims(namespace, name):
 )
 def test_stored_keys_keep_their_meaning(key, value, lease, expected):
     assert classify(key, value, lease) == expected
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "lease", "expected"),
+    [
+        (b"app/__q/0000000000000007001", b"", 123, True),
+        (b"red:__q/01700000000000000-7b-2", b"simulation", 123, True),
+        (b"app/__q/f000000070000abc", b"web-1 pid 7", 123, True),
+        (b"app/__q/0000000000000007001", b"web-1 pid 7", 0, False),
+        (b"app/__q/~~claim/01700000000000000-7b-2", b"", 123, False),
+        (b"app/__sessions/f000000070000abc", b"", 123, False),
+        (b"app/q/0000000000000007001", b"", 123, False),
+    ],
+)
+def test_a_claim_is_told_from_timers_and_from_the_keys_of_applications(key, value, lease, expected):
+    assert layouts.is_claim(key, value, lease) is expected

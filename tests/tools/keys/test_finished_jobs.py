@@ -69,6 +69,25 @@ async def test_a_used_queue_needs_an_exclude_or_its_own_prefix(autojump_clock, r
         assert await queue.qsize() == 0
 
 
+@pytest.mark.parametrize(
+    ("repair", "namespace"),
+    [("undo {}", "app/"), ("undo {}", "red:"), ("import --prefix app/jobs/ --prefix app/__jobs/", "app/")],
+)
+async def test_a_job_that_is_put_back_is_delivered_while_its_worker_reuses_the_lease(autojump_clock, repair, namespace):
+    async with open_world() as world:
+        queue = world.root.namespace(namespace).queue("jobs")
+        await queue.put("first")
+        async with queue.claim() as first:
+            text = await world.succeed("export")
+            await queue.put("second")
+        revision = (await queue.statistics()).revision
+        async with queue.claim() as second:
+            assert second.guard.lease == first.guard.lease
+            await world.succeed(repair.format(revision), text)
+            assert not (await world.root.txn(compare=[first.guard])).succeeded
+            assert await queue.get_nowait() == b"first"
+
+
 @pytest.mark.parametrize("repair", REPAIRS)
 async def test_a_queue_that_lost_no_job_is_not_mentioned(autojump_clock, repair):
     async with open_world() as world:

@@ -286,8 +286,8 @@ class QueueKeys:
         The claims of `jobs` are named like the items of `__jobs`, so only the value shows that a key is a claim.
         """
         item_id = id_of(key)
-        is_claim = key in self.all_claims(item_id) and _PROCESS.fullmatch(value)
-        return item_id if is_item_id(item_id) and (is_claim or key in self.all_counters(item_id)) else None
+        is_copy = key in self.all_claims(item_id) and _PROCESS.fullmatch(value)
+        return item_id if is_item_id(item_id) and (is_copy or key in self.all_counters(item_id)) else None
 
     def revision_in(self, key: bytes) -> int | None:
         """Return the revision that `new_item` has put into a key, or None for any other key of `own_range`."""
@@ -331,6 +331,17 @@ def parse_queue_key(key: bytes, value: bytes, lease: int) -> QueueKey | None:
     if lease or not _PLAIN_ID.fullmatch(last):
         return None
     return QueueKey(Kind.ITEM if _OWN_ID.fullmatch(last) else Kind.POSSIBLE_ITEM, folder, item_id)
+
+
+def is_claim(key: bytes, value: bytes, lease: int) -> bool:
+    """Return whether a key with a lease is a claim, under any of `QueueKeys.claim_prefixes`.
+
+    Applications name their own keys after hashes and times too, so a foreign ID counts only if it names a worker.
+    """
+    folder, _, last = key.rpartition(b"/")
+    if not (lease and _CLAIMS in folder.rpartition(b"/")[2] and _ID.fullmatch(last)):
+        return False
+    return bool(_OWN_ID.fullmatch(last) or _DELAYED_ID.fullmatch(last) or (value and _PROCESS.fullmatch(value)))
 
 
 def _queue_of(claims_folder: bytes) -> bytes | None:
