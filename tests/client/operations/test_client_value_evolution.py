@@ -286,6 +286,11 @@ def test_a_value_that_only_one_member_could_have_stored_is_read(place):
         read(b'{"order":7}', union)
 
 
+def test_a_field_may_be_named_like_a_setting_of_pydantic():
+    train = record("dataclass", "Train", model_config=(str, "small"))
+    assert transfer(train(), train, train | Mail) == train()
+
+
 def test_a_validator_may_choose_between_members_with_the_same_fields():
     start, stop = record("model", "Start", name=str), record("model", "Stop", name=str)
 

@@ -37,7 +37,7 @@ def fields_of(kind: Any) -> list[Field] | None:
         return None
     hints = get_type_hints(origin, include_extras=True, format=Format.FORWARDREF)
     given = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
-    keys: Any = range(len(names)) if issubclass(origin, tuple) else names
+    keys: Any = range(len(names)) if hasattr(origin, "_field_defaults") else names
     return [Field(name, (key,), substitute(hints.get(name, Any), given)) for name, key in zip(names, keys, strict=True)]
 
 

@@ -35,7 +35,7 @@ class _Shape:
         self.kind, self.owners = kind, owners  # the positions of the members that can be this type
         origin, fields = get_origin(kind) or kind, fields_of(kind) or []
         self.is_record = fields_of(kind) is not None
-        self.is_open = getattr(kind, "model_config", {}).get("extra") == "allow"
+        self.is_open = hasattr(kind, "model_rebuild") and kind.model_config.get("extra") == "allow"
         self.form: type | None = None  # in parsed JSON
         if self.is_record:
             self.form = list if fields and fields[0].keys == (0,) else dict
