@@ -81,6 +81,26 @@ async def test_an_unused_lease_that_has_ended_is_replaced(autojump_clock):
             assert (second.value, second.attempt) == (b"b", 1)
 
 
+@pytest.mark.parametrize("is_waiting", [False, True])
+async def test_a_claim_that_returns_with_a_reused_lease_hides_nothing(autojump_clock, is_waiting):
+    """A restored snapshot or the `undo` of 4.0.0 brings it back, and nothing else would end that lease."""
+
+    async def restore():
+        await trio.sleep(1 if is_waiting else 0)
+        await client.txn(success=[put_op(pair.key, pair.value, lease=pair.lease) for pair in pairs])
+
+    async with queues("job") as (_, client, _), trio.open_nursery() as nursery:
+        async with client.queue("q").work():
+            pairs = (await client.get("", prefix=True)).kvs
+        if is_waiting:
+            nursery.start_soon(restore)
+        else:
+            await restore()
+        started_at = trio.current_time()
+        async with client.queue("q").work(timeout=5) as value:
+            assert (value, trio.current_time() - started_at < 2) == (b"job", True)
+
+
 async def test_one_idle_consumer_of_a_client_watches_and_another_takes_over(autojump_clock, sent):
     async def give_up():
         with pytest.raises(Empty):

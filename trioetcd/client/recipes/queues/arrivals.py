@@ -30,8 +30,8 @@ class Arrivals:
     item, and lose it.
     """
 
-    def __init__(self, queue: QueueContext) -> None:
-        self._queue = queue
+    def __init__(self, queue: QueueContext, lease: int | None) -> None:
+        self._queue, self._lease = queue, lease
         self._changes = _Changes(0)
         self._watching: trio.CancelScope | None = None
 
@@ -94,7 +94,9 @@ class Arrivals:
         old_start = layouts.deliveries_range(prefix)[1]
         async with self._queue.calls.watch(prefix, prefix=True, start_revision=revision + 1) as watch:
             async for event in watch:
-                if layouts.is_item_id(item_id := event.key.removeprefix(prefix)):
+                if event.kv.lease == self._lease:  # see `Consumer._read`
+                    changes.outdate(event.kv.mod_revision)
+                elif layouts.is_item_id(item_id := event.key.removeprefix(prefix)):
                     changes.record(item_id, event.kv.mod_revision, is_free=not event.kv.lease)
                 elif event.key >= old_start:  # a delayed item of 4.0.0 may need to be migrated
                     changes.outdate(event.kv.mod_revision)

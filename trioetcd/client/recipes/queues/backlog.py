@@ -37,6 +37,8 @@ class Listing(NamedTuple):
     """No other delayed item is due before this time."""
     unmigrated: list[bytes]
     """The claim prefixes that have delayed items of 4.0.0."""
+    leases: set[int]
+    """The leases of the claims."""
 
 
 class Backlog:
@@ -116,7 +118,8 @@ class Backlog:
         orphans = [] if items else self._orphans(deliveries, claimed | skipped, now)
         unmigrated = [*compress(keys.claim_prefixes, (found.count for found in rest[1::2]))]
         none_due_until = now if soon.count else now + _SOON_MICROSECONDS
-        return Listing(items[:count], has_more, revision, orphans, now, none_due_until, unmigrated)
+        leases = {pair.lease for pair in deliveries if pair.lease}
+        return Listing(items[:count], has_more, revision, orphans, now, none_due_until, unmigrated, leases)
 
     def _orphans(self, deliveries: list[m.KeyValue], in_use: set[bytes], now: int) -> list[bytes]:
         """Select the keys whose items are gone, given that no item is available."""

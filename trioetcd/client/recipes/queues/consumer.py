@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from trioetcd.api import messages as m
-from trioetcd.client.errors import EtcdError
+from trioetcd.client.errors import EtcdError, LeaseLost
 from trioetcd.client.operations.txn import delete_op, get_op, lease_of, mod_revision_of
 from trioetcd.client.recipes import layouts
 from trioetcd.client.recipes.layouts import QueueKeys
@@ -62,13 +62,19 @@ class Consumer:
         deadline: float,
         is_skipped: Callable[[m.KeyValue], bool] | None = None,
         group: object = None,
+        *,
+        lease: int | None = None,
     ) -> None:
-        """`is_skipped` selects items to pass over. Consumers with the same `group` must skip the same items."""
+        """`is_skipped` selects items to pass over. Consumers with the same `group` must skip the same items.
+
+        A worker passes the `lease` for its claim.
+        """
+        self._lease = lease
         self._queue, self._name = queue, queue.keys.name
         self._shutdown = shutdown
         self._deadline = deadline
         self._backlog = Backlog(queue, is_skipped)
-        self._arrivals = Arrivals(queue)
+        self._arrivals = Arrivals(queue, lease)
         self._group = queue.channel, self._name, group  # a view of one endpoint may be cut off while others are not
         self._watch_lock: trio.Semaphore | None = None  # while it is held
         self._window, self._position = 1, 0
@@ -150,6 +156,8 @@ class Consumer:
         started_at = trio.current_time()
         listing = await self._backlog.read(self._position + 1)
         self._read_seconds = trio.current_time() - started_at
+        if self._lease in listing.leases:  # it is reused, and would hide that item for as long as it is renewed
+            raise LeaseLost("a restore has brought back a claim of an earlier block")
         return listing
 
     async def _wait(self, listing: Listing) -> bool:

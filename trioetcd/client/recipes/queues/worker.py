@@ -67,7 +67,7 @@ class Worker[V]:
                     async with queue.calls._lease_for("a claim in the queue", self._keys.name, ttl, reuse) as lease:  # noqa: SLF001 # the client's own recipe
                         has_waited, granting.deadline = True, math.inf
                         exempt()
-                        taken = await self._consumer(deadline).take(partial(self._claim, lease, reuse))
+                        taken = await self._consumer(deadline, lease).take(partial(self._claim, lease, reuse))
                         if not lease.is_lost:
                             is_delivered = True
                             async with self._deliver(lease, taken) as claim:
@@ -82,10 +82,10 @@ class Worker[V]:
             with self._shutdown.interrupting():
                 await trio.sleep(backoff.next_seconds())
 
-    def _consumer(self, deadline: float) -> Consumer:
+    def _consumer(self, deadline: float, lease: Lease) -> Consumer:
         if self._counts:
-            return Consumer(self._queue, self._shutdown, deadline)
-        return Consumer(self._queue, self._shutdown, deadline, self._is_skipped, self._type_name)
+            return Consumer(self._queue, self._shutdown, deadline, lease=lease.id)
+        return Consumer(self._queue, self._shutdown, deadline, self._is_skipped, self._type_name, lease=lease.id)
 
     async def _claim(self, lease: Lease, reuse: LeaseReuse, item: m.KeyValue) -> m.TxnResponse:
         if item.key in reuse.earlier_keys:  # it was restored, and the guard of its earlier block would hold again
