@@ -10,6 +10,8 @@ SUITES = {
 """Folders whose tests span packages."""
 TESTED_ELSEWHERE = {
     "api/messages": "api",  # declarations, which every codec's tests enumerate
+    "client/recipes/locks": "client/recipes",  # with the other recipes, whose tests also take locks
+    "client/recipes/queues": "client/recipes",
     "scheduling/slicing": "storage",  # through the work that it slices
 }
 

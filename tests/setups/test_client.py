@@ -92,17 +92,19 @@ async def _(client):
     assert (await client.call(m.MemberListRequest())).members == members != []
 
 
-@result_of("Election.leader")
+@result_of("Election.leader", "Election.statistics")
 async def _(client):
     assert await client.election("e").leader() is None
     async with client.election("e").campaign("1", ttl=TTL):
         assert (await client.election("e").leader()).value == b"1"
+        assert [holder.owner for holder in (await client.election("e").statistics()).holders] == [b"1"]
 
 
-@result_of("NamedLock.locked", "Client.lock")
+@result_of("NamedLock.locked", "NamedLock.statistics", "Client.lock")
 async def _(client):
-    async with client.lock("name", ttl=TTL):
+    async with client.lock("name", ttl=TTL) as lock:
         assert await client.lock("name").locked()
+        assert [holder.key for holder in (await client.lock("name").statistics()).holders] == [lock.key]
         assert not await client.lock("name", ttl=TTL).acquire(blocking=False)
     assert not await client.lock("name").locked()
 
