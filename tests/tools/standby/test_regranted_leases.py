@@ -39,14 +39,17 @@ def counting_lookups(pair, lookups):
     return pair._replace(source_client=Intercepted(pair.source_client, m.LeaseTimeToLiveRequest, look_up))
 
 
-@pytest.mark.parametrize("old_key", [None, "k", "other"])
+@pytest.mark.parametrize("old_key", [None, "k", "other", "locks"])
 async def test_the_new_ttl_arrives_with_the_first_key(autojump_clock, pair, old_key):
     client = pair.source_client
     await client.lease_grant(60, lease_id=7)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pair.follow)
         await trio.sleep(0.5)
-        if old_key:
+        if old_key == "locks":  # each looks like a revocation and a grant
+            for _ in range(3):
+                await lock_twice(client)
+        elif old_key:
             await client.put(old_key, "", lease=7)
         await trio.sleep(2)  # halfway between two polls
         await grant_again(client, DAY, "k")
@@ -70,7 +73,7 @@ async def test_a_poll_finds_the_new_ttl_of_a_lease_without_keys_or_after_a_false
 
 
 @pytest.mark.parametrize("regranted", [[7], range(1, 8)], ids=["behind sessions that take locks", "with many others"])
-async def test_a_lease_that_keeps_its_new_key_does_not_wait_for_the_other_suspects(autojump_clock, pair, regranted):
+async def test_a_lease_that_keeps_its_new_key_does_not_wait_for_other_leases(autojump_clock, pair, regranted):
     client = pair.source_client
     for lease_id in range(1, 8):
         await client.lease_grant(60, lease_id=lease_id)
@@ -80,7 +83,7 @@ async def test_a_lease_that_keeps_its_new_key_does_not_wait_for_the_other_suspec
             await lock_twice(client, lease_id)
         for lease_id in regranted:
             await grant_again(client, DAY, f"k{lease_id}", lease_id)
-        await trio.sleep(7.5)
+        await trio.sleep(0.5)
         assert {ttl_of(pair.standby, one) for one in regranted} == {DAY}
 
 
@@ -159,7 +162,7 @@ async def test_a_lease_that_keeps_a_key_is_looked_up_only_once(autojump_clock, p
     assert lookups == [7]
 
 
-async def test_sessions_that_keep_taking_locks_cost_one_lookup_in_three_seconds(autojump_clock, pair):
+async def test_sessions_that_keep_taking_locks_cost_one_lookup_for_each_lock(autojump_clock, pair):
     client, lookups, sessions = pair.source_client, [], range(1, 6)
     for lease_id in sessions:
         await client.lease_grant(600, lease_id=lease_id)
@@ -169,4 +172,4 @@ async def test_sessions_that_keep_taking_locks_cost_one_lookup_in_three_seconds(
         for lease_id in [*sessions] * 6:
             await lock_twice(client, lease_id)
             await trio.sleep(0.2)
-    assert len(lookups) <= 3 * len(sessions) + (trio.current_time() - started) / 3 + 1
+    assert len(lookups) <= (1 + 2 * 6) * len(sessions) + (trio.current_time() - started) / 3 + 1
