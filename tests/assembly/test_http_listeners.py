@@ -17,9 +17,10 @@ async def test_setting_listen_client_http_urls_restricts_the_json_gateway_to_tho
     url = "http://10.0.0.1:2400"
     async with (
         MemoryCluster(1, listen_client_http_urls=(parse_url(url),)) as cluster,
-        open_client(cluster.network, [url], Random(0)) as client,
+        open_client(cluster.network, [url], Random(0), transport="json") as client,
+        open_client(cluster.network, [cluster.members[0].client_url], Random(0), transport="json") as refused,
     ):
         await client.put("a", "1")
         assert (await client.get("a")).count == 1
         with pytest.raises(ProtocolError, match=r"HTTP 404.*client URL"):
-            await cluster.members[0].client.get("a")
+            await refused.get("a")

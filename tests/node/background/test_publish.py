@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
@@ -12,7 +13,7 @@ from trioetcd.config import StartRefused
 from trioetcd.config.auth import JwtTokens
 from trioetcd.net.http11 import ClientConnection
 from trioetcd.testing.cluster import MemoryCluster
-from trioetcd.testing.member import MemoryMember
+from trioetcd.testing.member import MemoryMember, open_client
 
 
 async def ask(cluster: MemoryCluster, member: MemoryMember, path: str) -> tuple[int, bytes]:
@@ -24,7 +25,6 @@ async def ask(cluster: MemoryCluster, member: MemoryMember, path: str) -> tuple[
     return response.status, response.body
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("size", [1, 3])
 async def test_the_first_responses_after_startup_show_a_healthy_cluster(autojump_clock: MockClock, size: int) -> None:
     async with MemoryCluster(size, start=False) as cluster:
@@ -37,7 +37,6 @@ async def test_the_first_responses_after_startup_show_a_healthy_cluster(autojump
             assert [one.clientURLs for one in members if member.id == one.ID] == [[member.client_url]]
 
 
-@pytest.mark.slow
 async def test_a_new_member_serves_clients_only_once_it_has_a_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         first, second, _ = cluster.members
@@ -49,7 +48,6 @@ async def test_a_new_member_serves_clients_only_once_it_has_a_quorum(autojump_cl
         assert (await ask(cluster, first, "/health"))[0] == 200
 
 
-@pytest.mark.slow
 async def test_a_member_restarted_without_a_quorum_serves_serializable_reads(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
@@ -60,7 +58,8 @@ async def test_a_member_restarted_without_a_quorum_serves_serializable_reads(aut
         member = cluster.members[0]
         await member.start()
         began = trio.current_time()
-        assert (await member.client.get("key", serializable=True)).kvs[0].value == b"value"
+        async with open_client(cluster.network, [member.client_url], Random(0), dial_seconds=5) as client:
+            assert (await client.get("key", serializable=True)).kvs[0].value == b"value"
         assert 2 < trio.current_time() - began < 4
         assert (await ask(cluster, member, "/health"))[0] == 503
 
