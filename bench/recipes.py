@@ -1,7 +1,8 @@
 """What the queue and the lock cost a server, as workers, waiting items and unrelated keys are added.
 
-Each worker has its own client and connection, and shares no state with the others. Transactions are counted as the
-clients send them, including those that fail. The server's CPU time comes from /proc, so other load affects it little.
+Each worker has its own client and connection, and shares no state with the others. Transactions that write are counted
+as the clients send them, including those that fail. The server's CPU time comes from /proc, so other load affects it
+little.
 """
 
 from collections.abc import Awaitable, Callable
@@ -17,6 +18,7 @@ from trioetcd.api import messages as m
 from trioetcd.client import Client, connect, put_op
 from trioetcd.client.client import open_channel
 from trioetcd.client.operations.namespace import Namespace
+from trioetcd.client.operations.txn import is_read_only
 
 WORKERS: Final = (1, 8, 32)
 SIZES: Final = (300, 20_000)
@@ -32,7 +34,7 @@ class _Counting(Namespace):
     transactions = 0
 
     async def call(self, request: object, *args: Any, **options: Any) -> Any:
-        self.transactions += isinstance(request, m.TxnRequest)
+        self.transactions += isinstance(request, m.TxnRequest) and not is_read_only(request)
         return await super().call(request, *args, **options)
 
 

@@ -47,7 +47,6 @@ def test_unittest_leaves_async_blocks(etcd):
         assert client.leases().leases == []
 
 
-@pytest.mark.slow
 def test_unittest_and_an_exit_stack_leave_blocking_blocks(etcd):
     class Case(unittest.TestCase):
         def test(self):
@@ -66,7 +65,6 @@ def test_unittest_and_an_exit_stack_leave_blocking_blocks(etcd):
         assert client.leases().leases == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["trio", "asyncio"])
 def test_async_blocks_can_be_inspected_and_stacked(name, etcd):
     async def test():
@@ -82,12 +80,14 @@ def test_async_blocks_can_be_inspected_and_stacked(name, etcd):
                     assert inspect.getmembers(block)
                     async with mock.MagicMock(spec=block):
                         pass
-            assert (await client.leases()).leases == []
+            assert not any(pair.lease for pair in (await client.get(b"", prefix=True)).kvs)
+            assert len((await client.leases()).leases) <= 2  # `claim` and `work` leave theirs to the next block
 
     FLAVORS[name].run(test)
+    with etcd.connect() as client:
+        assert client.leases().leases == []
 
 
-@pytest.mark.slow
 @for_each_client
 async def test_a_client_and_the_values_of_its_blocks_can_be_inspected_and_mocked(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client, AsyncExitStack() as stack:
@@ -111,7 +111,6 @@ async def time_out_in_asyncio(block):
         await asyncio.sleep(60)  # the line that waits
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "time_out"), [("trio", time_out_in_trio), ("asyncio", time_out_in_asyncio)])
 def test_a_timeout_around_a_block_shows_the_line_that_waited(name, time_out, etcd, tmp_path):
     async def test():

@@ -9,7 +9,7 @@ from tests.frontend.ui.browser import Page, browsing, chromium
 from tests.harness.servers import Server, cluster_of, running
 from tests.process.client import call, put
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 PHONE_PIXELS = 390
 
 REPLAY = """(async (steps) => {
@@ -66,7 +66,7 @@ def step(real: dict, seconds: int, *, leader: str | None, behind: dict, probes: 
         own["round_trips"] = {peer: trips for peer, trips in overview["round_trips"].items() if peer != name}
         state = {"error": "refused"} if name in down else {"overview": own}
         members.append({"id": name, "name": name, "client_urls": [], **state})
-    return [seconds, {"id": "b", "members": members}]
+    return [seconds, {"id": "b", "members": members, "alarms": []}]
 
 
 async def test_no_figure_is_shown_where_none_is_known(cluster: list[Server], tmp_path) -> None:

@@ -16,7 +16,7 @@ from trioetcd import __version__
 from trioetcd.api import messages as m
 from trioetcd.client import blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 HOSTILE = '<img src=x onerror="document.title=1">'
 
 
@@ -264,7 +264,7 @@ async def test_leases_link_to_their_keys(cluster: list[Server], tmp_path) -> Non
         await page.click(link("694d7a1b2c3d4e5f"))
         await page.wait(f"{texts('.side .found')}[0].endsWith('left of 10 min, 1 key')")
         await page.click(link(f"leased/{HOSTILE}"))
-        await page.click("document.querySelector('.facts a')")
+        await page.click("document.querySelector('.facts a[href]')")
         call(server, "/v3/lease/revoke", {"ID": lease})
         await page.wait(f"{texts('.found')}.join() === '0 leases,expired or revoked, 0 keys'")
         assert page.problems == []
