@@ -146,7 +146,6 @@ def _google_json(message: Any) -> str:
     return json_format.MessageToJson(message, preserving_proto_field_name=True, use_integers_for_enums=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cls", MESSAGES, ids=lambda cls: cls.__name__)
 @FAST
 @given(data=st.data())
@@ -187,8 +186,6 @@ def _with_strangers(value: Any, draw: st.DrawFn) -> Any:
     return {**before, **known, "\u00e9[": draw(_JSON)}
 
 
-@pytest.mark.long(ci_cases=2)
-@pytest.mark.slow
 @pytest.mark.parametrize("cls", _WRONG)
 @settings(FAST, max_examples=40)
 @given(data=st.data(), ascii_only=st.booleans(), indent=st.sampled_from([None, 1]))
@@ -211,8 +208,6 @@ def _outcome(decode: Callable[[type, bytes], Any], cls: type, text: bytes) -> ob
         return error.message
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda cls: cls.__name__ != "TxnRequest")
 @pytest.mark.parametrize("cls", _WRONG)
 @settings(FAST, max_examples=150)
 @given(data=st.data())
@@ -235,8 +230,6 @@ def test_the_compiled_json_decoder_agrees_with_the_general_purpose_decoder(cls: 
     assert _outcome(_decode_in_slices, cls, bytes(text)) == expected
 
 
-@pytest.mark.long(ci_cases=2)
-@pytest.mark.slow
 @pytest.mark.parametrize("cls", [m.TxnRequest, m.RangeResponse, m.WatchCreateRequest, m.Compare, m.StatusResponse])
 @settings(FAST, max_examples=150)
 @given(data=st.data())

@@ -73,7 +73,6 @@ async def test_shutdown_closes_nurseries_from_the_innermost_to_the_outermost(aut
             last_before = max(when)
 
 
-@pytest.mark.slow
 async def test_shutdown_waits_only_a_grace_period_for_pending_requests(
     autojump_clock: MockClock,
 ) -> None:
@@ -218,7 +217,6 @@ async def test_startup_fails_if_the_address_is_in_use_and_succeeds_once_it_is_fr
         await cluster.wait_leader()
 
 
-@pytest.mark.slow
 async def test_a_member_can_be_stopped_while_its_cluster_has_no_leader_yet(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         (first, *_) = cluster.members

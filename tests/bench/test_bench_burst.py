@@ -7,7 +7,6 @@ from bench.options import parse_arguments
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_burst_benchmark_reports_memory_after_each_step() -> None:
     results = burst.measure(parse_arguments([("burst", "")], ["burst", "--servers=trioetcd", "--scale=0.005"]))
     figures = results["members"]["trioetcd"]

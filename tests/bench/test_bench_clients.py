@@ -15,7 +15,6 @@ from tests.harness.servers import lone_member, running
 from trioetcd.testing.server import MemoryServer
 
 
-@pytest.mark.slow
 def test_the_client_benchmark_reports_throughput_latency_and_cpu_use() -> None:
     with MemoryServer() as server:
         port = int(server.endpoints[0].rpartition(":")[2])
@@ -28,7 +27,6 @@ def test_the_client_benchmark_reports_throughput_latency_and_cpu_use() -> None:
         clients.run("nobody", "get", 0.2, port=port, pid=os.getpid())
 
 
-@pytest.mark.slow
 def test_the_client_benchmark_times_scans_and_watches() -> None:
     with MemoryServer() as server:
         reads = clients.measure_reads(server.port, items=200, rounds=1)
@@ -46,7 +44,6 @@ def test_the_report_shows_the_speedup_over_other_client_libraries() -> None:
     assert "| etcd | get | aetcd | 1,000 | 1.0/2.0 | 0.50 + 1.00 | 3.0 |" in page
 
 
-@pytest.mark.slow
 def test_the_client_benchmark_counts_the_transactions_of_queue_workers() -> None:
     with MemoryServer() as server:
         results = recipes.measure(server.endpoints[0], os.getpid(), sizes=(20, 100), items=10)
@@ -61,7 +58,6 @@ def test_the_report_pairs_the_turns_of_two_client_versions() -> None:
     assert "| scan | trioetcd | 30.0 | 0.80 (0.50 to 1.50) |" in page
 
 
-@pytest.mark.slow
 async def test_the_client_benchmark_reports_what_large_reads_cost_the_server(tmp_path) -> None:
     with running(server := lone_member("trioetcd", tmp_path)):
         results = await large_reads.measure(server.client_port, server.pid, 200, (10, 50), 10)

@@ -7,7 +7,6 @@ from bench.options import parse_arguments
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_every_command_is_compared_with_that_of_etcd(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commands, "_GETS_PER_TURN", 1)
     results = commands.measure(parse_arguments([("commands", "")], ["commands", "--scale=0.001", "--turns=1"]))

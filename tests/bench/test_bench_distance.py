@@ -19,7 +19,6 @@ def measure(scale):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_no_line_is_faster_than_its_link_allows_and_a_missing_link_is_skipped_by_name(monkeypatch) -> None:
     def refuse():
         raise Unavailable("no namespaces")
@@ -35,7 +34,6 @@ def test_no_line_is_faster_than_its_link_allows_and_a_missing_link_is_skipped_by
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_kernel_limits_the_real_link_in_both_directions(monkeypatch) -> None:
     real_link.require_link()
     for relayed in (members, clients):
@@ -48,7 +46,6 @@ def test_the_kernel_limits_the_real_link_in_both_directions(monkeypatch) -> None
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_relay_limits_the_bandwidth_in_both_directions(tmp_path) -> None:
     server, relays = lone_member("trioetcd", tmp_path), Relays([])
     url = relays.client_url(server, Link(bytes_per_second=4 * transfer.VALUE_BYTES))

@@ -27,7 +27,6 @@ def test_the_large_stores_are_not_part_of_the_mean() -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_every_kind_of_list_runs() -> None:
     require("go")
     lines = ["small", "small-churn", "small-cold", "pods-keys"]
@@ -36,7 +35,6 @@ def test_every_kind_of_list_runs() -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_list_fails_when_it_reads_data_that_it_did_not_write() -> None:
     require("go")
     with report.start("trioetcd", store := Store(3, 100), parse("--seconds=0.1")) as subject:

@@ -7,7 +7,6 @@ from bench.options import parse_arguments
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_maintenance_benchmark_measures_each_step_beside_a_writer() -> None:
     arguments = ["maintenance", "--servers=trioetcd", "--scale=0.002", "--rounds=1"]
     results = maintenance.measure(parse_arguments([("maintenance", "")], arguments))

@@ -5,7 +5,7 @@ import pytest
 from bench import restore
 from bench.options import parse_arguments
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 OPTIONS = parse_arguments([("restore", "")], ["--scale=0.006"])
 
 

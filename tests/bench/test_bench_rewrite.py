@@ -7,7 +7,6 @@ from bench.options import parse_arguments
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_short_soak_run_reclaims_disk_space_and_raises_no_alarm() -> None:
     arguments = ["rewrite", "--servers=trioetcd", "--members=1", "--scale=0.02", "--soak-minutes=0.0001"]
     results = rewrite.measure(parse_arguments([("rewrite", "")], arguments))

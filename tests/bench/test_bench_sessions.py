@@ -11,8 +11,6 @@ from tests.harness.servers import Server
 
 
 @pytest.mark.process
-@pytest.mark.slow
-@pytest.mark.long
 def test_only_a_revoked_session_is_lost_when_the_leader_is_killed(monkeypatch) -> None:
     kill = Server.kill
 

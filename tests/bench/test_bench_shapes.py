@@ -30,7 +30,6 @@ def test_an_earlier_release_can_be_measured() -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_every_shape_runs_and_a_wrong_response_fails() -> None:
     require("go")
     with report.start("trioetcd", Store(20, 100, puts_per_txn=2), parse()) as subject:

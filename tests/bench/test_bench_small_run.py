@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.servers import REPOSITORY
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def test_the_benchmark_command_measures_a_running_member(tmp_path: Path) -> None:

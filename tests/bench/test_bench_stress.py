@@ -9,7 +9,7 @@ from bench.floods import report as floods
 from bench.options import parse_arguments
 from tests.harness.tiers import require
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def run(scenarios):
@@ -18,7 +18,6 @@ def run(scenarios):
     return stress.measure(parse_arguments([("stress", "")], ["stress", f"--scenarios={scenarios}", *small]))
 
 
-@pytest.mark.long(when=lambda scenario: scenario != "kill")
 @pytest.mark.parametrize("scenario", ["kill", "freeze", "partition"])
 def test_no_request_fails_or_is_duplicated_when_the_leader_fails(scenario):
     result = run(scenario)

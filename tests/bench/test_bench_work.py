@@ -33,8 +33,8 @@ def totals(counts):
     return {line: {figure: round(total(work, figure)) for figure in FIGURES} for line, work in counts.items()}
 
 
-@pytest.mark.slow
 @pytest.mark.process
+@pytest.mark.always
 def test_no_request_takes_more_work_than_recorded() -> None:
     if not is_pinned():
         pytest.skip(NOT_PINNED)

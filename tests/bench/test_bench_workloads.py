@@ -38,7 +38,6 @@ def test_the_report_shows_median_ratios_to_etcd_and_their_geometric_mean() -> No
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_every_workload_runs_on_three_members_with_slow_disks() -> None:
     require("go")
     small = ("--objects=600", "--seconds=0.2", "--rounds=1", "--turns=1")
@@ -48,7 +47,6 @@ def test_every_workload_runs_on_three_members_with_slow_disks() -> None:
     assert samples["update-1"][0]["rate"] <= 50, "each sequential write must wait for a delayed fsync"
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("line", "error"), [("get", "wrong version"), ("list", "wrong size"), ("update", "wrong key or value")]

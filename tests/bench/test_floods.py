@@ -57,17 +57,13 @@ def excesses(waits):
     }
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
-@pytest.mark.long(when=lambda protocol, connections: protocol == "json" or connections == 1)
 @pytest.mark.parametrize(("name", "protocol", "connections"), CELLS)
 def test_a_light_client_waits_for_a_bounded_amount_of_work(tmp_path, name, protocol, connections):
     calls = [(wire, kind) for wire in PROTOCOLS for kind in ("put", "get", "list", "own")]
     assert excesses(count_waits(tmp_path, name, calls, protocol=protocol, connections=connections)) == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 100])
 def test_costly_transactions_at_a_follower_do_not_hold_up_the_leader(tmp_path, connections):
     calls = [("grpc", "get"), ("grpc", "put")]
@@ -79,8 +75,6 @@ class Scraper(JsonConnection):
         self._output += b"GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" * calls
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "call"),
     [
@@ -101,8 +95,6 @@ def test_large_responses_that_are_not_sliced_wait_for_their_turn(tmp_path, kind,
         cluster.wait_for_success(flood)
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "attribute", "value", "name", "kind", "measure"),
     [

@@ -19,7 +19,6 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 MIB = 1 << 20
-pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

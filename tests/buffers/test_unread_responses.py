@@ -12,7 +12,6 @@ from trioetcd.api import messages as m
 RANGE = "/etcdserverpb.KV/Range"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limits", ["", "default: {calls-per-second: 10}"], ids=["for a quorum", "for the rate"])
 async def test_reads_that_waited_are_not_answered_while_too_much_is_unread(
     autojump_clock, tmp_path, monkeypatch, limits

@@ -23,7 +23,6 @@ def small_budget(monkeypatch):
     monkeypatch.setattr(watch_stream, "ALL_BYTES_MAX", BUDGET_BYTES)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", V3_WATCHERS)
 async def test_unread_replays_stay_small_and_lose_nothing(autojump_clock, protocol):
     async with MemoryCluster(1) as cluster:
@@ -131,7 +130,6 @@ async def test_an_unread_watch_does_not_hold_a_compaction_after_the_budget_was_f
             await client.compact(response.header.revision, physical=True)
 
 
-@pytest.mark.slow
 async def test_unread_watches_do_not_keep_a_full_store_from_being_compacted(autojump_clock):
     async with MemoryCluster(1, quota_backend_bytes=4_000_000, compact_when_full=True) as cluster:
         await open_unread_watches(cluster, 8)
@@ -179,7 +177,6 @@ def test_compaction_waits_for_a_watcher_that_is_still_reading_more_than_its_shar
     assert sum(len(one.events) for one in received) == 10
 
 
-@pytest.mark.slow
 async def test_a_slow_watch_does_not_keep_a_full_store_from_being_compacted(autojump_clock, nursery):
     async def read_slowly():
         while await connection.receive_some(20_000):  # noqa: ASYNC110 # a slow reader

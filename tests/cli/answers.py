@@ -4,13 +4,9 @@ A cell passes if it has the right result, or an error that names the cause. Only
 refusal, the command's timeout at a member that does not respond, and the unknown outcome of a write. A command that
 runs until it is stopped may not fail once it has started. No write is applied twice, and no lock stays held.
 """
-# ruff: noqa: T201
 
-import argparse
 import inspect
-import itertools
 import re
-import sys
 from contextlib import asynccontextmanager, suppress
 from operator import gt
 from random import Random
@@ -21,7 +17,6 @@ import trio
 from tests.cli.answer_rows import ROWS
 from tests.cli.virtual_commands import open_world
 from tests.client.disturbances import DISTURBANCES
-from tests.harness.samples import add_sample_options, sampled
 from tests.tools.standby.rig import machine_of
 from trioetcd.client.transport.failures import persist
 from trioetcd.testing.simulation import simulate
@@ -165,27 +160,3 @@ def disturb_everywhere(name, wire, kind):
         if ROWS[name].writes_once and any(map(gt, one.footprint, undisturbed, strict=True)):
             errors.append(AssertionError(f"request {number}, {one.struck}, left {one.footprint}, not {undisturbed}"))
     return len(outcomes) - 1, errors
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--row", default="", help="a regular expression that selects rows")
-    parser.add_argument("--wire", nargs="+", choices=WIRES, default=WIRES)
-    parser.add_argument("--disturbance", nargs="+", choices=DISTURBANCES, default=DISTURBANCES)
-    add_sample_options(parser)
-    arguments = parser.parse_args()
-    cells = failures = 0
-    rows = list(filter(re.compile(arguments.row).search, ROWS))
-    for kind, wire, name in sampled(itertools.product(arguments.disturbance, arguments.wire, rows), arguments):
-        count, errors = disturb_everywhere(name, wire, kind)
-        cells, failures = cells + count, failures + len(errors)
-        for error in errors:
-            print(f"FAILED {name}, {wire}, {kind}: {getattr(error, '__notes__', '')} {error!r}", flush=True)
-        if name == rows[-1]:
-            print(f"{kind}, {wire}: {cells} cells so far", flush=True)
-    print(f"{cells} cells, {failures} failures")
-    return int(failures > 0 or not cells)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -23,7 +23,6 @@ def commands(group: click.Group, *path: str) -> Iterator[tuple[str, ...]]:
             yield (*path, name)
 
 
-@pytest.mark.slow(quick_cases=20)
 @pytest.mark.parametrize("path", [*commands(main)], ids=" ".join)
 def test_every_command_has_a_description_in_its_help(path: tuple[str, ...]) -> None:
     shown = CliRunner().invoke(main, [*path, "--help"], terminal_width=80)

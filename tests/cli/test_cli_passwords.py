@@ -23,7 +23,6 @@ SECRET = "hunter2"
 TLS_HANDSHAKE = b"\x16\x03"
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("scheme", "flags"),
     [("", "cacert"), ("", "cert key"), ("", "insecure-skip-tls-verify"), ("unixs://", "cacert cert key")],
@@ -63,7 +62,6 @@ async def test_discovery_verifies_an_endpoint_without_a_scheme_with_the_given_ca
             assert len((await discover(config, log=null_logger())).initial_cluster) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize(
     "flags", ["--discovery-endpoints=http://{user}@{host}", "--discovery-endpoints={host} -discovery-user {user}"]
@@ -132,7 +130,6 @@ def test_a_token_before_the_command_name_is_hidden() -> None:
     assert SECRET not in " ".join(hide_in_arguments(["--auth-jwt-token", SECRET, "join", "http://a:1"]))
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("command", ["gateway", "grpc-proxy"])
 def test_a_proxy_refuses_a_password_that_it_would_not_use(command: str) -> None:

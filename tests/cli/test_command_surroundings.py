@@ -28,7 +28,6 @@ def test_an_empty_backup_location_is_not_the_working_directory(monkeypatch: pyte
     assert (result.exit_code, "the location is empty" in result.stderr) == (2, True)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_local_members_do_not_import_modules_from_the_working_directory(tmp_path: Path) -> None:
     (tmp_path / "queue.py").write_text("raise SystemExit('imported from the working directory')")

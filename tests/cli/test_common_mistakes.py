@@ -99,7 +99,6 @@ def test_the_proxies_use_the_port_and_the_ttl(monkeypatch: pytest.MonkeyPatch) -
     assert (gateway.listen_addr, proxy["listen_addr"], proxy["resolver_ttl"]) == (*["127.0.0.1:3000"] * 2, 60)
 
 
-@pytest.mark.slow(quick_cases=9)
 @pytest.mark.parametrize("wrong", ["-o json", "-o=json", "-ojson", "--output json", "--json", "-o yaml"])
 @pytest.mark.parametrize("line", ["get k {}", "{} get k", "member {} list"])
 def test_the_output_becomes_json(endpoints: str, line: str, wrong: str) -> None:
@@ -107,7 +106,6 @@ def test_the_output_becomes_json(endpoints: str, line: str, wrong: str) -> None:
     assert run(f"{line.format(flag)} {endpoints}").stdout.startswith('{"header":')
 
 
-@pytest.mark.slow
 def test_every_command_with_output_formats_names_its_flag() -> None:
     checked = []
     for name in all_commands():
@@ -132,7 +130,6 @@ def test_a_lease_is_granted_for_the_seconds_of_a_duration(endpoints: str) -> Non
         assert "TTL(600s)" in run(f"lease grant {ttl} {endpoints}").stdout
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["node1", "db1"])  # the second is a hexadecimal number
 async def test_a_members_id_replaces_its_name(autojump_clock, name: str) -> None:
     async with open_world(3) as world:

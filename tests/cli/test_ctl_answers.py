@@ -1,4 +1,4 @@
-"""A slice of `python -m tests command-answers`, with the cells that have found faults."""
+"""A slice of the enumeration in `answers`, with the cells that have found faults."""
 
 import pytest
 
@@ -13,10 +13,6 @@ def test_every_command_has_a_row_or_makes_no_requests():
     assert commands >= WITHOUT_REQUESTS
 
 
-@pytest.mark.long(ci_cases=4)
-@pytest.mark.slow(quick_cases=4)
-@pytest.mark.slow(unless={"name": "put"})
-@pytest.mark.long(when=lambda name: name.startswith(("standby", "member", "join", "make-mirror")))
 @pytest.mark.parametrize(
     ("name", "wire", "kind"),
     [

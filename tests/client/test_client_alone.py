@@ -5,8 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 PAGE = Path(__file__).parents[2] / "docs/INSTALLATION.md"
 OF_TRIO = {"attr", "attrs", "idna", "outcome", "sniffio", "sortedcontainers"}
 PROGRAM = """
@@ -23,7 +21,6 @@ import trioetcd.client, trioetcd.client.aio, trioetcd.client.blocking
 """
 
 
-@pytest.mark.slow
 def test_the_client_imports_only_its_declared_dependencies() -> None:
     found = re.search(r"^\$ pip install (trio .*)$", PAGE.read_text(), re.MULTILINE)
     assert found is not None

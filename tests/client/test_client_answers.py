@@ -1,4 +1,4 @@
-"""A slice of the enumeration in `answers`, which `python -m tests answers` runs in full, and single cases around it."""
+"""A slice of the enumeration in `answers`, and single cases around it."""
 
 import pickle
 
@@ -30,19 +30,11 @@ REGRESSIONS = [
 ]
 
 
-@pytest.mark.long(ci_cases=4)
-@pytest.mark.slow(quick_cases=1)
-@pytest.mark.slow(unless={"name": "Watch.__anext__: resuming"})
 @pytest.mark.parametrize(("name", "wire", "kind"), REGRESSIONS)
 def test_a_row_that_has_failed_before(name, wire, kind):
     assert disturb_everywhere(name, wire, kind)
 
 
-@pytest.mark.long(ci_cases=7)
-@pytest.mark.slow
-@pytest.mark.long(
-    when=lambda name: not name.startswith(("Watch", "Client.get", "Client.put", "Client.txn", "Client.lock"))
-)
 @pytest.mark.parametrize("name", ROWS)
 def test_each_row_with_one_disturbance(name):
     number = ROWS.index(name)

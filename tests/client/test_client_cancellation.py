@@ -77,23 +77,17 @@ def cancel_everywhere(name, transport, *, stalls=False, timeout=None):
     simulate(main, seed=0)
 
 
-@pytest.mark.long(ci_cases=19)
-@pytest.mark.slow(unless={"name": "Client.put"})
-@pytest.mark.long(when=lambda wire: wire == "json")
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_an_operation_can_be_cancelled_at_each_checkpoint(name, wire):
     cancel_everywhere(name, wire)
 
 
-@pytest.mark.long(ci_cases=2)
-@pytest.mark.slow
 @pytest.mark.parametrize("name", WITH_CLEANUP)
 def test_an_operation_can_be_cancelled_at_each_checkpoint_while_the_member_stalls(name):
     cancel_everywhere(name, "grpc", stalls=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Client.put", "Client.watch", "Mirror.wait_synced", *WITH_CLEANUP])
 def test_an_operation_can_be_cancelled_at_each_checkpoint_under_a_default_deadline(name):
     cancel_everywhere(name, "grpc", timeout=10)

@@ -25,7 +25,6 @@ def etcd():
         yield server
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
 async def test_closing_a_stream_ends_iteration_for_concurrent_readers(flavor, etcd, stream):
@@ -40,7 +39,6 @@ async def test_closing_a_stream_ends_iteration_for_concurrent_readers(flavor, et
         await start(read, read)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("method", WAITS)
 @for_each_client
 async def test_closing_a_watch_or_mirror_raises_a_runtime_error_in_a_blocked_reader(flavor, etcd, method):
@@ -52,7 +50,6 @@ async def test_closing_a_watch_or_mirror_raises_a_runtime_error_in_a_blocked_rea
         await start(wait)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
 async def test_a_closed_stream_does_not_reopen(flavor, etcd, stream):
@@ -64,7 +61,6 @@ async def test_a_closed_stream_does_not_reopen(flavor, etcd, stream):
             assert await anext(items, "ended") == "ended"
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("stream", STREAMS)
 @for_each_client
 async def test_iteration_ends_cleanly_if_both_stream_and_client_are_closed(flavor, etcd, stream):
@@ -83,7 +79,6 @@ async def test_a_closed_watch_discards_its_buffered_events(flavor, etcd):
         assert await anext(watch, "ended") == "ended"
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_an_election_observer_reports_leaders_elected_before_iteration_starts(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client, client.election("e").observe() as leaders:

@@ -82,7 +82,6 @@ async def test_a_generator_is_refused(flavor, etcd):
                 block(generator)
 
 
-@pytest.mark.slow
 @for_each_client
 async def test_a_hidden_generator_raises_and_leaves_the_block(flavor, etcd):
     functions = [
@@ -111,7 +110,6 @@ def test_a_hidden_coroutine_raises_in_the_blocking_client(etcd):
         asyncio.run(main())
 
 
-@pytest.mark.slow
 @for_each_client
 async def test_a_body_that_has_run_inside_the_block_is_not_refused(flavor, etcd):
     def items():

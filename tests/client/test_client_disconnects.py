@@ -74,7 +74,6 @@ def streams(blocking_lock, aio_lock):
     return {one.__name__: one for one in (blocking_with, blocking_in_task, asyncio_with)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stream", ["blocking_with", "blocking_in_task", "asyncio_with"])
 @pytest.mark.parametrize("serving", [serving_aiohttp, serving_starlette])
 def test_a_disconnect_frees_the_lock(serving, stream, monkeypatch):

@@ -64,14 +64,12 @@ class Done(Exception):
     """Ends an example that would loop forever."""
 
 
-@pytest.mark.slow
 def test_no_example_has_lost_its_indentation():
     statement = re.compile(r"^(async |await |with client|for \w+ in client).*[:(]$", re.MULTILINE)
     assert [f"{file}-{name}" for file, name, text in docstrings() if statement.search(FENCED.sub("", text))] == []
     assert len([*examples()]) > 30
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("file", "code"), [*examples()])
 def test_an_example_runs(file, code):
     kind, module = MODULES.get(file, ("trio", trio_api))
@@ -116,7 +114,6 @@ def run_blocking(method, client):
     exec(textwrap.dedent(code), vars(trio_api) | vars(blocking) | {"client": client})
 
 
-@pytest.mark.slow
 def test_the_example_of_transact_can_be_repeated_after_a_lost_response(etcd):
     with etcd.connect() as client:
         client.put("from", "value")
@@ -127,7 +124,6 @@ def test_the_example_of_transact_can_be_repeated_after_a_lost_response(etcd):
         assert (client.get_value("from"), client.get_value("to")) == (None, b"value")
 
 
-@pytest.mark.slow
 def test_the_example_of_lock_leaves_no_key_under_the_name_of_its_lock(etcd):
     """etcd's Go client would take that key for a holder, and wait forever."""
     (name,) = re.findall(r'client\.lock\("(.*?)"', blocking.Client.lock.__doc__)

@@ -24,7 +24,7 @@ from trioetcd.api import messages as m
 from trioetcd.client.blocking import connect
 from trioetcd.testing.server import MemoryServer
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/FRAMEWORKS.md").read_text()
@@ -184,7 +184,6 @@ def test_a_replica_is_registered_only_while_its_port_is_open(project):
             assert "Traceback" not in log()
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn"])
 def test_two_workers_share_an_embedded_member(project, tmp_path, server):
     page, (port, member_port) = (ROOT / "docs/EMBEDDING.md").read_text(), free_ports(2)
@@ -247,7 +246,6 @@ SERVICES = {
 }
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("service", SERVICES.values(), ids=list(SERVICES))
 def test_a_service_outlasts_a_typo_a_proxys_404_and_a_changed_password(project, service):
     (port,) = free_ports(1)
@@ -315,7 +313,6 @@ def test_a_lock_that_a_def_dependency_loses_fails_only_its_own_request():
     assert statuses == [200] * 20
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(("flags", "worker"), [("", "gthread"), ("--threads 1", "sync")])
 def test_the_django_view_works_in_preloaded_gunicorn_workers(project, flags, worker):
     (port,) = free_ports(1)

@@ -63,7 +63,6 @@ def enter_blocking(client, stack):
     client.lock("acquired").acquire()
 
 
-@pytest.mark.slow
 def test_blocking_blocks_do_not_keep_their_thread_alive(client):
     fill_queue(client)
     with ExitStack() as stack:
@@ -75,7 +74,6 @@ def test_blocking_blocks_do_not_keep_their_thread_alive(client):
         assert is_freed(reference)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "loop"), [("blocking", "asyncio"), ("blocking", "trio"), ("asyncio", "asyncio")])
 def test_blocks_do_not_keep_their_task_alive(etcd, client, name, loop):
     async def main():
@@ -111,7 +109,6 @@ async def test_a_trio_lock_does_not_keep_the_task_that_acquired_it_alive(etcd):
         await lock.release()
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("way", ["lock", "campaign", "register", "acquire"])
 @pytest.mark.parametrize("name", ["asyncio", "blocking"])
 def test_an_unfinished_task_keeps_its_lease_although_the_program_has_no_reference_to_it(etcd, client, name, way):
@@ -227,7 +224,6 @@ def test_a_task_that_outlives_a_client_keeps_nothing_of_it(etcd, loop):
 # -- leaving in an event loop
 
 
-@pytest.mark.slow
 @for_each_loop
 def test_a_cancelled_block_waits_for_a_slow_revocation_of_a_chosen_id(client, monkeypatch, loop):
     async def revoke(*args, revoke=lease._revoke):
@@ -265,7 +261,6 @@ def test_a_cancelled_coroutine_releases_its_lock(client, loop):
     assert client.lock("l").acquire(timeout=PATIENCE_SECONDS)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("cleanup", ["plain", "awaits"])
 @pytest.mark.parametrize("kind", ["lock", "campaign"])
 @for_each_loop
@@ -301,7 +296,6 @@ def warnings_logged(monkeypatch, caplog):
     return lambda: [message for message in caplog.messages if "through the same lock object" in message]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("holder", ["decorated", "acquire"])
 @for_each_client
 async def test_long_waits_behind_the_same_object_log_one_warning(flavor, etcd, warnings_logged, holder):

@@ -148,8 +148,6 @@ async def after_a_changed_password(fleet, _):
     assert await fleet.cost_of_phase() == {}
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda route: route == "proxy")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("route", ["direct", "proxy"])
 async def test_idle_clients_cost_a_bounded_number_of_requests(autojump_clock, tmp_path, monkeypatch, route):

@@ -148,7 +148,6 @@ async def test_an_empty_namespace_contains_every_key(autojump_clock: MockClock) 
         assert (await cluster.client.namespace("").get("", prefix=True)).count == 1
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.usefixtures("transport")
 @pytest.mark.parametrize("number", [2**63, 2**64 + 2, -(2**63) - 1])
 async def test_an_integer_that_does_not_fit_its_field_is_refused(autojump_clock: MockClock, number: int) -> None:

@@ -35,7 +35,6 @@ def advice(flavor, item):
     return re.escape(f"write `{'async ' * is_async(flavor)}with {item}:`")
 
 
-@pytest.mark.slow
 def test_every_block_is_listed():
     assert {item.partition("(")[0] for item in BLOCKS} == {
         f"{owner.lower()}.{name}"
@@ -62,7 +61,6 @@ def test_a_client_that_is_never_opened_warns(function):
         function("unused")
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_block_in_place_of_its_value_shows_the_statement_and_can_still_be_entered(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:

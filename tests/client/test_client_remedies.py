@@ -34,7 +34,6 @@ def put(url: str, **options: Any) -> None:
         client.put("k", "v")
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("transport", ["auto", "grpc", "json"])
 @pytest.mark.parametrize(("name", "wrong"), [("plain", "https"), ("secure", "http")])
 def test_the_suggested_scheme_connects(

@@ -34,7 +34,6 @@ def is_locked(etcd):
         yield other.lock("name").locked
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_cancelled", [True, False], ids=["cancelled", "running"])
 @pytest.mark.parametrize("holder", HOLDERS)
 def test_leaving_an_asyncio_client_waits_for_the_cleanup_of_a_task_inside_a_lock(etcd, is_locked, holder, is_cancelled):

@@ -28,7 +28,7 @@ from tests.harness.relays import Relays
 from tests.harness.servers import Server, cluster_of, running
 from trioetcd.client import Client, EtcdError, blocking, connect, log
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 WAIT_SECONDS_MAX = 120.0
 in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
 
@@ -146,7 +146,6 @@ async def run_programs(
     print("longest overruns:", {name: round(max(host.overruns), 2) for name, host in hosts.items()})  # noqa: T201
 
 
-@pytest.mark.long(when=lambda kind: kind == "newest-etcd")
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRIOETCD_STRESS_SEEDS", "1"))))
 @pytest.mark.parametrize("kind", ["trioetcd", "newest-etcd"])
 def test_concurrency_recipes_stay_correct_when_leaders_are_killed_or_partitioned(

@@ -22,8 +22,6 @@ from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
-pytestmark = pytest.mark.slow
-
 PAGE = (REPOSITORY / "docs/FRAMEWORKS.md").read_text()
 FILES = dict(re.findall(r"^```python frameworks\n# (\S+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL))
 

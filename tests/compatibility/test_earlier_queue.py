@@ -17,6 +17,7 @@ WRITING_SECONDS_MAX = 60
 
 
 @pytest.mark.parametrize("release", HOLDERS["queue"])
+@pytest.mark.always
 def test_every_item_is_delivered_once_on_time_and_with_its_attempts(tmp_path, monkeypatch, release):
     def drain(seconds):
         monkeypatch.setattr(delays, "time", SimpleNamespace(time=lambda: frozen_at + seconds))

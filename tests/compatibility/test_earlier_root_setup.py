@@ -8,7 +8,6 @@ from tests.harness.mistakes import start_together
 from tests.node.auth.founders import PASSWORD, SET_UP_REVISION, accepts, as_root, is_open, with_password
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", HOLDERS["root_setup"])
 async def test_the_setup_is_read_from_disk_and_from_the_log(autojump_clock, tmp_path, release):
     async with thawed_cluster(release, "root_setup", tmp_path, **with_password()) as (cluster, _):

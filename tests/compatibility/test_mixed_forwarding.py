@@ -9,7 +9,6 @@ from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_leader_old", [False, True])
 async def test_a_delayed_proposal_is_repeated_and_applied_only_once(autojump_clock, monkeypatch, is_leader_old):
     def step_all_but_the_first_proposal(messages):

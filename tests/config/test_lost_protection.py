@@ -27,7 +27,6 @@ def start(file, beside=""):
     return member_config(gather(flags, variables, read=lambda _: file.encode()))
 
 
-@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize(
     ("file", "beside", "origin", "setting"),
     [

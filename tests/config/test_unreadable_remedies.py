@@ -52,7 +52,6 @@ def test_a_relative_path_is_corrected(kind: str, tmp_path: Path, monkeypatch: py
     read(Path("../file"))
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("kind", READERS)
 def test_a_file_of_another_user_is_given_to_the_service(kind: str) -> None:

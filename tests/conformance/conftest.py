@@ -14,8 +14,8 @@ from tests.conformance.wires import GRPC, JSON, NEWEST, Wire
 from tests.harness.servers import etcd_binary
 from tests.harness.tiers import require
 
-QUICK_WIRES = {"kv": (JSON, GRPC), "txn": (GRPC,), "lease": (JSON,), "watch": (JSON,), "services": (JSON,)}
-"""The modules that `make test` runs, and their wires. Each module starts two servers for each wire."""
+ALWAYS_WIRES = {"kv": (JSON, GRPC), "txn": (GRPC,), "lease": (JSON,), "watch": (JSON,), "services": (JSON,)}
+"""The modules that CI always runs, and their wires. Each module starts two servers for each wire."""
 
 
 class PairKeeper:
@@ -53,14 +53,14 @@ class PairKeeper:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Also run tests that are not JSON-specific over gRPC, against both etcd versions.
 
-    The newest etcd makes gRPC against 3.5.1 redundant, except in `make test` and where a case differs from the newest.
+    The newest etcd makes gRPC against 3.5.1 redundant, except in CI and where a case differs from the newest.
     That wire comes last, because pytest groups the tests of one pair by the position of their wire.
     """
     if "wire" in metafunc.fixturenames:
         marker = metafunc.definition.get_closest_marker("wires")
         wires = [wire for wire in (JSON, NEWEST, GRPC) if marker is None or wire.name in marker.args]
-        quick = QUICK_WIRES.get(metafunc.definition.path.stem.removeprefix("test_conformance_"), ())
-        wires = [pytest.param(wire, marks=() if wire in quick else pytest.mark.slow) for wire in wires]
+        always = ALWAYS_WIRES.get(metafunc.definition.path.stem.removeprefix("test_conformance_"), ())
+        wires = [pytest.param(wire, marks=pytest.mark.always if wire in always else ()) for wire in wires]
         metafunc.parametrize("wire", wires, ids=lambda wire: wire.name, scope="module")
 
 

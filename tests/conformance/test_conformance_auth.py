@@ -185,9 +185,7 @@ CLOSED = (
 )  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
-@pytest.mark.long(when=lambda wire: wire.name != "newest")
 @pytest.mark.parametrize(
     "case",
     [*RULES_OF_KEYS, *RULES_OF_ADMINISTRATION, *TOKENS, *WATCHES, *LEASES, *CONCURRENCY],
@@ -205,9 +203,7 @@ def test_disabling_and_reenabling_auth_matches_etcd(check: Callable[[Case], None
 
 
 @pytest.mark.parametrize("case", CLOSED, ids=lambda case: case.name)
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
-@pytest.mark.long(when=lambda wire: wire.name != "newest")
 def test_auth_behavior_that_changed_after_etcd_3_5_1_follows_the_newer_releases(
     check: Callable[[Case], None], case: Case
 ) -> None:

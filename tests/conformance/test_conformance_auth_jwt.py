@@ -74,14 +74,12 @@ CASES = (
 )  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_jwt_authentication_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow
 def test_jwts_issued_before_a_role_is_added_can_no_longer_read_keys(check: Callable[[Case], None]) -> None:
     """Runs last, because it advances the auth store's revision."""
     changed = (

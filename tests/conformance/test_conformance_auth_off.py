@@ -37,14 +37,12 @@ AUTH = (
 )  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", AUTH, ids=lambda case: case.name)
 def test_requests_before_auth_is_enabled_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow
 def test_a_grant_that_would_leave_wider_access_differs(keeper: PairKeeper, check: Callable[[Case], None]) -> None:
     """The auth revisions differ afterward, so this test uses a throwaway pair."""
     grants = (grant("wide", "READ", "b"), grant("wide", "READWRITE", "b", "c"), grant("wide", "READ", "b", "c"))

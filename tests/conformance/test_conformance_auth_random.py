@@ -97,7 +97,6 @@ class Generator:
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.slow
 def test_random_auth_sequences_match_etcd(tmp_path: Path, seed: int) -> None:
     sequence: Case = case(f"seed {seed}", *SETUP, *Generator(seed).steps(150))
     with running_pair(tmp_path, extra=("--bcrypt-cost=4",)) as pair:

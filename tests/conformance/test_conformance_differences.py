@@ -22,7 +22,6 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         yield server
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("row", DELIBERATE, ids=lambda row: row.name)
 def test_each_intentional_difference_from_etcd_returns_the_documented_response(server: Server, row: Deliberate) -> None:
     answer = [observe(call, Session(server)) for call in row.calls][-1]

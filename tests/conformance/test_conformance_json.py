@@ -226,7 +226,6 @@ def test_json_parsing_of_range_requests_matches_etcd(check: Callable[[Case], Non
     check(case(repr(body[:80]), Call(RANGE, body)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", OTHERS, ids=lambda case: case.name)
 def test_json_parsing_of_put_txn_and_other_requests_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

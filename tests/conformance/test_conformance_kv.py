@@ -187,35 +187,27 @@ COMPACTION = (
 )  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", PUT, ids=lambda case: case.name)
 def test_put_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow(quick_cases=10)
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
 @pytest.mark.parametrize("case", RANGE, ids=lambda case: case.name)
 def test_range_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow(quick_cases=10)
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
 @pytest.mark.parametrize("case", DELETE, ids=lambda case: case.name)
 def test_delete_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow(quick_cases=10)
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
 @pytest.mark.parametrize("case", COMPACTION, ids=lambda case: case.name)
 def test_compaction_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
 def test_a_response_with_many_keys_matches_etcd(check: Callable[[Case], None]) -> None:
     """The response is about 50 kB, and is requested with and without a limit."""
@@ -227,8 +219,6 @@ def test_a_response_with_many_keys_matches_etcd(check: Callable[[Case], None]) -
     )
 
 
-@pytest.mark.slow(quick_cases=2)
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
 @pytest.mark.parametrize("count", [8, 14, 45])
 def test_range_sorting_breaks_ties_in_the_same_order_as_etcd(check: Callable[[Case], None], count: int) -> None:
     """Go's sort is unstable, so the order of ties depends on its algorithm and on the number of elements."""

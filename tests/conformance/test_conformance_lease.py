@@ -98,21 +98,18 @@ EXPIRY = case(
 )
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", GRANT, ids=lambda case: case.name)
 def test_lease_grant_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", KEYS, ids=lambda case: case.name)
 def test_keys_attached_to_leases_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow(quick_cases=10)
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", LIFE, ids=lambda case: case.name)
 def test_the_lease_lifecycle_matches_etcd(check: Callable[[Case], None], case: Case) -> None:

@@ -159,13 +159,11 @@ LEARNERS = (
 )  # fmt: skip
 
 
-@pytest.mark.long(when=lambda wire: wire.name != "newest")
 @pytest.mark.parametrize("case", [*REFUSED, *TAKEN, *MOVED, *LEARNERS], ids=lambda case: case.name)
 def test_membership_calls_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow
 def test_adding_a_voter_that_never_starts_matches_etcd(keeper: PairKeeper, check: Callable[[Case], None]) -> None:
     """The new voter counts toward the quorum and halts the cluster, so this test uses a throwaway pair."""
     keeper.close()

@@ -13,14 +13,11 @@ pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.slow(unless={"seed": 1})
-@pytest.mark.long(when=lambda wire, seed: wire.name != "newest" or seed > 0)
 def test_responses_to_a_random_request_sequence_match_etcd(keeper: PairKeeper, wire: Wire, seed: int) -> None:
     difference = differs(Generator(seed, wire).sequence(300), subject_kind(), wire)
     assert difference is None, f"the responses differed from etcd (seed {seed}, 300 operations)\n{difference}"
 
 
-@pytest.mark.slow
 def test_two_real_etcd_servers_give_matching_responses_to_a_random_request_sequence(keeper: PairKeeper) -> None:
     """This shows that normalization covers everything that varies between runs."""
     assert differs(Generator(1000).sequence(200), "etcd") is None
@@ -45,7 +42,6 @@ def test_the_server_comparison_ignores_how_watch_events_are_batched() -> None:
     assert len(events(apart)) == 3
 
 
-@pytest.mark.slow
 def test_the_server_comparison_detects_different_watch_events(keeper: PairKeeper) -> None:
     """The two servers have the same keys but different histories."""
     pair = keeper.pair()
@@ -65,7 +61,6 @@ def test_a_random_request_sequence_depends_only_on_its_seed() -> None:
     assert Generator(5).sequence(50) != Generator(6).sequence(50)
 
 
-@pytest.mark.slow
 def test_shrinking_a_failing_request_sequence_keeps_only_the_requests_that_cause_the_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -13,7 +13,7 @@ from tests.harness.tiers import require
 from tests.harness.wire import Connection
 from trioetcd.api.services import RPCS
 
-pytestmark = [pytest.mark.conformance, pytest.mark.slow]
+pytestmark = pytest.mark.conformance
 
 METHODS = ("POST", "GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "FOO")
 RPC_PATHS = tuple(path for rpc in RPCS for path in rpc.http_paths if path not in ROUTED_ON_PURPOSE)

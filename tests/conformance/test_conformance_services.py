@@ -109,7 +109,6 @@ COUNTED_ALIKE = (
 )
 
 
-@pytest.mark.slow
 def test_metric_names_types_and_values_match_etcd(check: Callable[[Case], None], keeper: PairKeeper) -> None:
     pair = keeper.pair()
     _, reference_before = scraped(pair.reference.address)  # includes a varying number of health checks

@@ -189,15 +189,12 @@ OPERATIONS = (
 )  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.wires("json", "newest")
 @pytest.mark.parametrize("case", COMPARE, ids=lambda case: case.name)
 def test_txn_comparisons_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
 
 
-@pytest.mark.slow(quick_cases=10)
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
 @pytest.mark.parametrize("case", OPERATIONS, ids=lambda case: case.name)
 def test_txn_operations_match_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)

@@ -13,7 +13,7 @@ from tests.conformance.v2_random import Generator
 from tests.conformance.v2_steps import V2, Gone, send_json, steps
 from tests.harness.tiers import require
 
-pytestmark = [pytest.mark.conformance, pytest.mark.wires("json"), pytest.mark.slow]
+pytestmark = [pytest.mark.conformance, pytest.mark.wires("json")]
 
 SERVER_FLAGS = ("--enable-v2",)
 
@@ -405,7 +405,6 @@ def test_updates_of_directories_differ_from_etcd_3_5(pair: Pair) -> None:
     assert (difference.step_number, difference.expected[0][:3], difference.got[0][:3]) == (3, "500", "200")
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("path", ["//v2/keys/moved", "/v2/keys//moved", "/v2/keys/a/../moved"])
 def test_a_redirected_write_keeps_its_value_unlike_in_etcd_3_5(pair: Pair, path: str) -> None:
     command = [require("curl"), "--silent", "--noproxy", "*", "--path-as-is", "-L", "-X", "PUT", "-d", "value=kept"]

@@ -214,8 +214,6 @@ FRAGMENTS: tuple[Step, ...] = (
 EVERYWHERE = (*LIVE, *IDS, *CANCEL, *HISTORY, *PROGRESS_CASES)
 
 
-@pytest.mark.slow(quick_cases=20)
-@pytest.mark.long(when=lambda wire: wire.name == "grpc")
 @pytest.mark.parametrize("case", [*EVERYWHERE, *BAD, *ONE_BODY], ids=lambda case: case.name)
 def test_watch_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
     check(case)
@@ -225,7 +223,6 @@ def test_watch_matches_etcd(check: Callable[[Case], None], case: Case) -> None:
 IN_ONE_BODY = [case for case in EVERYWHERE if not any(isinstance(step, Send | Finish) for step in case.steps)][::2]
 
 
-@pytest.mark.slow(quick_cases=10)
 @pytest.mark.wires("json")
 @pytest.mark.parametrize("case", IN_ONE_BODY, ids=lambda case: case.name)
 def test_watch_requests_sent_in_a_single_http_body_match_etcd(check: Callable[..., None], case: Case) -> None:
@@ -245,7 +242,6 @@ OVER_WEBSOCKET = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow(quick_cases=20)
 @pytest.mark.wires("json")
 @pytest.mark.parametrize("case", OVER_WEBSOCKET, ids=lambda case: case.name)
 def test_watch_over_websocket_matches_etcd(check: Callable[..., None], case: Case) -> None:
@@ -259,7 +255,6 @@ def test_compaction_during_a_watch_matches_etcd(check: Callable[[Case], None]) -
     check(case("compaction while watching", *steps, *past))
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.wires("json", "newest")
 def test_watch_fragmentation_matches_etcd(check: Callable[[Case], None]) -> None:
     check(case("four values of 700 kB", *FRAGMENTS))

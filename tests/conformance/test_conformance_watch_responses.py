@@ -12,7 +12,7 @@ from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 from trioetcd.client import connect
 
-pytestmark = [pytest.mark.conformance, pytest.mark.slow]
+pytestmark = pytest.mark.conformance
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ from tests.deployment.tooling import SECONDS_MAX, Programs, initial_cluster, pee
 from tests.harness.calls import wait_for
 from tests.harness.servers import Server, cluster_of
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 CONNECTED = "established TCP streaming connection with remote peer"
 NOT_A_MEMBER = (
@@ -110,7 +110,6 @@ class Chart:
         self.configure(pod, self.pods)
 
 
-@pytest.mark.long  # CI runs Kubespray's steps
 def test_install_restart_scale_and_recover(tmp_path: Path) -> None:
     chart = Chart(tmp_path)
     first, second, third = pods = chart.pods

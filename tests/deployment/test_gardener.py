@@ -17,7 +17,7 @@ from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, lone_member, running
 from trioetcd.client.blocking import connect
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def start(shell: Programs, member: Server, cluster: Sequence[Server], state: str) -> None:
@@ -62,7 +62,6 @@ def restore(folder: Path, member: Server, delta: Sequence[tuple[int, bytes, byte
     embedded.data_dir.rename(member.data_dir)
 
 
-@pytest.mark.long  # CI runs Kubespray's steps
 def test_back_up_restore_scale_defragment_and_restart(tmp_path: Path) -> None:
     shell = Programs(tmp_path)
     first, second, third = members = cluster_of("trioetcd", tmp_path, count=3)

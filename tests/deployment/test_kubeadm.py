@@ -21,7 +21,7 @@ from tests.harness.namespaces import PodNetwork, pod_network
 from tests.harness.servers import REPOSITORY, Server
 from tests.harness.tiers import require
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 PKI = "etc/kubernetes/pki/etcd"
 
@@ -108,7 +108,6 @@ def join(shell: Programs, node: Node, present: Sequence[Node], program: Sequence
     node.wait_probes()
 
 
-@pytest.mark.long  # CI runs Kubespray's steps
 def test_init_join_upgrade_reset_and_restore(tmp_path: Path) -> None:
     conda_program("kubeadm")  # the installation needs the machine's network
     pki = tmp_path / "node0" / PKI

@@ -14,7 +14,7 @@ from tests.harness.calls import make_leader, status, wait_for
 from tests.harness.certificates import Certificates
 from tests.harness.servers import Server, cluster_of
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 IS_HEALTHY = "etcdctl endpoint --cluster status && etcdctl endpoint --cluster health"
 

@@ -50,8 +50,6 @@ def snapshot(root: Path) -> Path:
     return root / "saved.snap"
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda wal, number: wal != "wal" or number != errno.EIO)
 @each_error
 @pytest.mark.parametrize("wal", ["data/member/wal", "wal"])
 def test_a_restore(root: Path, snapshot: Path, wal: str, number: int) -> None:
@@ -63,7 +61,6 @@ def test_a_restore(root: Path, snapshot: Path, wal: str, number: int) -> None:
     check_each_fault(root, number, check)
 
 
-@pytest.mark.slow
 @each_error
 def test_a_restore_never_touches_existing_data(root: Path, snapshot: Path, number: int) -> None:
     serve(root)
@@ -78,8 +75,6 @@ def test_a_restore_never_touches_existing_data(root: Path, snapshot: Path, numbe
     check_each_fault(root, number, check)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda number: number == errno.EIO)
 @each_error
 def test_an_export_of_a_stopped_member(root: Path, number: int) -> None:
     serve(root, write_keys)
@@ -92,7 +87,6 @@ def test_an_export_of_a_stopped_member(root: Path, number: int) -> None:
     check_each_fault(root, number, check)
 
 
-@pytest.mark.slow
 @each_error
 def test_an_export_never_replaces_a_file(root: Path, snapshot: Path, number: int) -> None:
     (target := root / "precious").write_text("earlier")
@@ -105,8 +99,6 @@ def test_an_export_never_replaces_a_file(root: Path, snapshot: Path, number: int
     check_each_fault(root, number, check)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda number: number == errno.EIO)
 @each_error
 async def test_a_continuous_backup(autojump_clock: MockClock, root: Path, number: int) -> None:
     """It resumes the first generation, and saves a second one, which is due."""
@@ -145,8 +137,6 @@ async def test_a_continuous_backup(autojump_clock: MockClock, root: Path, number
                     assert backups.restored_hash() == expected
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda number: number == errno.EIO)
 @each_error
 async def test_a_restore_from_a_continuous_backup(autojump_clock: MockClock, root: Path, number: int) -> None:
     async with open_pair(root) as pair:
@@ -164,7 +154,6 @@ async def test_a_restore_from_a_continuous_backup(autojump_clock: MockClock, roo
     check_each_fault(root, number, check)
 
 
-@pytest.mark.slow
 def test_a_renewed_certificate_keeps_its_mode_and_its_link(root: Path) -> None:
     for command in (("ca",), ("client", "ann")):
         assert run("cert", *command, "--dir", root).exit_code == 0
@@ -179,7 +168,6 @@ def test_a_renewed_certificate_keeps_its_mode_and_its_link(root: Path) -> None:
     check_each_fault(root, errno.EIO, check)
 
 
-@pytest.mark.slow
 def test_a_cluster_folder_is_never_overwritten(root: Path) -> None:
     with ExitStack() as reserved:
         configure(1, root, {"snapshot-count": "7"}, reserved)
@@ -193,7 +181,6 @@ def test_a_cluster_folder_is_never_overwritten(root: Path) -> None:
     check_each_fault(root, errno.EIO, check)
 
 
-@pytest.mark.slow
 def test_a_copied_cluster_folder_never_keeps_the_original_data(root: Path) -> None:
     with ExitStack() as reserved:
         configure(1, root / "original", {}, reserved)

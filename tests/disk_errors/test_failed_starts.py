@@ -134,8 +134,6 @@ STARTS = (
 )
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda prepare, number: prepare not in {stop_mark, unfinished_restore} or number != errno.EIO)
 @each_error
 @pytest.mark.parametrize("prepare", STARTS)
 def test_a_start(root: Path, prepare, number: int) -> None:
@@ -153,8 +151,6 @@ def test_a_start(root: Path, prepare, number: int) -> None:
     check_each_fault(root, number, check)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda prepare, number: prepare is not conversion_with_separate_wal or number != errno.EIO)
 @each_error
 @pytest.mark.parametrize("prepare", [conversion, conversion_with_separate_wal, interrupted_conversion])
 def test_a_conversion(root: Path, prepare, number: int) -> None:
@@ -179,8 +175,6 @@ def test_a_conversion(root: Path, prepare, number: int) -> None:
     check_each_fault(root, number, check)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda number: number != errno.EIO)
 @each_error
 def test_a_pending_restore(root: Path, number: int) -> None:
     serve(root, write_keys)
@@ -207,7 +201,6 @@ def test_a_database_of_another_user_is_not_reported_as_missing(root: Path) -> No
     assert serve(root) == State(KEYS)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prepare", [separate_wal, conversion_with_separate_wal])
 def test_unreadable_entries_of_others_do_not_stop_a_start(root: Path, prepare) -> None:
     expected, settings = prepare(root)

@@ -60,8 +60,6 @@ async def assert_right_after_restart(cluster: MemoryCluster, member: MemoryMembe
     assert {one.key: one.value for one in found} == KEYS | {b"later": b"new"}
 
 
-@pytest.mark.slow
-@pytest.mark.long
 @each_error
 @pytest.mark.parametrize("is_linked", [False, True], ids=["renamed", "refilled"])
 def test_a_swap(root: Path, is_linked: bool, number: int) -> None:
@@ -83,7 +81,6 @@ def test_a_swap(root: Path, is_linked: bool, number: int) -> None:
     check_each_fault(root, number, lambda fault: simulate(partial(check, fault)))
 
 
-@pytest.mark.slow
 @each_error
 @pytest.mark.parametrize("is_linked", [False, True], ids=["renamed", "refilled"])
 def test_the_files_of_a_swap(root: Path, is_linked: bool, number: int) -> None:
@@ -116,7 +113,6 @@ def check_read(read: Callable[[], bytes | None], expected: bytes, fault: Fault) 
     assert read() == expected
 
 
-@pytest.mark.slow
 async def test_a_member_stops_if_a_swap_leaves_the_old_database(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,7 +126,6 @@ async def test_a_member_stops_if_a_swap_leaves_the_old_database(
         await assert_right_after_restart(cluster, behind)
 
 
-@pytest.mark.slow
 async def test_a_standby_stops_if_a_resync_leaves_the_old_database(
     autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,7 +145,6 @@ async def test_a_standby_stops_if_a_resync_leaves_the_old_database(
             await pair.source_client.put("later", "new")
 
 
-@pytest.mark.slow
 async def test_the_received_database_is_kept_while_a_failed_swap_stops_the_member(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,7 +172,6 @@ async def test_the_received_database_is_kept_while_a_failed_swap_stops_the_membe
         await assert_right_after_restart(cluster, behind)
 
 
-@pytest.mark.slow
 @each_error
 def test_opening_a_database_with_staged_values(root: Path, number: int) -> None:
     """These values, the chunks of a standby's resync, are in files of their own."""

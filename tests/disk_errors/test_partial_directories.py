@@ -48,7 +48,6 @@ def test_a_restore_after_only_member_was_removed(root: Path, data: Path) -> None
     assert serve(root) == State(KEYS)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["etcd-original", "etcd-original.1"])
 def test_a_restore_keeps_the_files_from_before_a_conversion(root: Path, data: Path, name: str) -> None:
     remove(data, "member")
@@ -84,7 +83,6 @@ def test_anything_else_keeps_a_directory_from_being_empty(root: Path, name: str)
     assert not is_empty(OsFileSystem(), root)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("missing", "named"),
     [
@@ -128,7 +126,6 @@ def test_a_missing_snapshot_file_is_not_blamed_on_the_wal(root: Path, data: Path
     assert serve(root) == State(KEYS)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("missing", [NOT_ETCDS, "member/wal member/snap"])
 def test_a_partial_copy_is_salvaged(root: Path, data: Path, missing: str) -> None:
     remove(data, missing)

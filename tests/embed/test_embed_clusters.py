@@ -26,7 +26,6 @@ def _short_socket_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -52,7 +51,6 @@ def test_a_standalone_member_refuses_to_restart_as_part_of_another_cluster(
     FLAVORS[flavor].run(test)
 
 
-@pytest.mark.slow
 async def test_a_member_restarts_with_its_original_initial_cluster_after_force_new_cluster() -> None:
     shared = {"initial_cluster": peers("ab"), **FAST}
     async with embed("a", name="a", wait_ready=False, **shared) as a, embed("b", name="b", **shared) as b:
@@ -70,7 +68,6 @@ async def test_a_member_restarts_with_its_original_initial_cluster_after_force_n
         assert await a.get_value("k") == b"v"
 
 
-@pytest.mark.slow
 async def test_a_single_member_grows_into_a_cluster() -> None:
     async with embed("a") as a:
         await a.put("k", "v")
@@ -102,7 +99,6 @@ async def test_invalid_join_settings_are_rejected_before_the_data_dir_is_created
     assert not await trio.Path("data").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["use an empty data directory", "To keep this data"])
 @pytest.mark.parametrize("joins", [False, True])
 async def test_the_remedies_for_a_directory_of_another_cluster(remedy: str, joins: bool) -> None:
@@ -126,7 +122,6 @@ async def test_the_remedies_for_a_directory_of_another_cluster(remedy: str, join
             assert await b.get_value("k") == b"new"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", [{"initial_cluster": peers("ab")}, {"listen_peer_urls": "unix://a:1"}], ids=str)
 async def test_a_member_of_a_cluster_restarts_with_its_peer_url(remedy: dict[str, Any]) -> None:
     shared = {"initial_cluster": peers("ab"), **FAST}
@@ -143,7 +138,6 @@ async def test_a_member_of_a_cluster_restarts_with_its_peer_url(remedy: dict[str
 JOINING = {"join": ["unix://b:2"], "listen_peer_urls": "unix://a:1"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "remedy", "corrected"),
     [
@@ -175,7 +169,6 @@ async def test_the_standard_logger_replaces_the_log_settings(caplog: pytest.LogC
             assert "INFO" in {record.levelname for record in caplog.records}
 
 
-@pytest.mark.slow
 async def test_joining_with_credentials() -> None:
     first = {"name": "b", "listen_peer_urls": "unix://b:1", "listen_client_urls": "unix://b:2", "bcrypt_cost": 4}
     async with embed("b", **first, **FAST) as b:
@@ -190,7 +183,6 @@ async def test_joining_with_credentials() -> None:
             assert await a.get_value("k") == b"v"
 
 
-@pytest.mark.slow
 async def test_a_call_that_waits_for_the_first_quorum_leaks_no_descriptors(mock_clock: MockClock) -> None:
     def count_descriptors() -> int:
         return len([*Path("/dev/fd").iterdir()])

@@ -16,7 +16,7 @@ from tests.harness.servers import REPOSITORY, free_ports
 from tests.harness.wire import Connection
 from trioetcd.embed.blocking import embed
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 PAGE = (REPOSITORY / "docs/EMBEDDING.md").read_text()
 

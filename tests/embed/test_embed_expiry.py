@@ -53,7 +53,6 @@ async def time_left(folder, **settings):
         return round((await client.lease_time_to_live(found[0].lease)).TTL / 60) if found else None
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("flavor", FLAVORS)
 def test_the_first_read_does_not_find_a_key_that_expired_meanwhile(flavor, tmp_path, wall):
     async def test():
@@ -73,7 +72,6 @@ def test_the_first_read_does_not_find_a_key_that_expired_meanwhile(flavor, tmp_p
     FLAVORS[flavor].run(test)
 
 
-@pytest.mark.slow
 async def test_a_lease_expires_during_a_later_run_and_a_renewal_restarts_it(tmp_path, wall):
     async with embed(tmp_path) as client:
         await client.put("renewed", "", lease=(renewed := await client.lease_grant(HOUR)))
@@ -87,7 +85,6 @@ async def test_a_lease_expires_during_a_later_run_and_a_renewal_restarts_it(tmp_
         assert (await client.lease_time_to_live(renewed)).TTL > HOUR - 100
 
 
-@pytest.mark.slow
 async def test_more_overdue_leases_than_fit_in_one_entry_are_gone_at_the_first_read(tmp_path, wall):
     async with embed(tmp_path) as client, trio.open_nursery() as nursery:
 
@@ -102,7 +99,6 @@ async def test_more_overdue_leases_than_fit_in_one_entry_are_gone_at_the_first_r
         assert (await client.get("", prefix=True)).count == 0
 
 
-@pytest.mark.slow
 async def test_a_clock_that_went_back_neither_extends_a_lease_nor_shortens_it_when_corrected(tmp_path, wall):
     await put_token(tmp_path)
     wall.now += 600
@@ -113,7 +109,6 @@ async def test_a_clock_that_went_back_neither_extends_a_lease_nor_shortens_it_wh
     assert await time_left(tmp_path) == 40
 
 
-@pytest.mark.slow
 async def test_a_clock_that_went_back_during_the_run_does_not_shorten_a_lease(tmp_path, wall):
     async with embed(tmp_path) as client:
         await client.put("token", "t", ttl=HOUR)
@@ -122,7 +117,6 @@ async def test_a_clock_that_went_back_during_the_run_does_not_shorten_a_lease(tm
     assert await time_left(tmp_path) == 60
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shared_run", [0, 1])
 async def test_the_stopped_time_does_not_count_if_other_programs_may_hold_leases(tmp_path, wall, shared_run):
     settings = [{}, {}]
@@ -132,7 +126,6 @@ async def test_the_stopped_time_does_not_count_if_other_programs_may_hold_leases
     assert await time_left(tmp_path, **settings[1]) == 60
 
 
-@pytest.mark.slow
 async def test_the_stopped_time_does_not_count_in_a_cluster(tmp_path, wall):
     peers = {name: f"http://127.0.0.1:{port}" for name, port in zip("ab", free_ports(2), strict=True)}
 
@@ -146,7 +139,6 @@ async def test_the_stopped_time_does_not_count_in_a_cluster(tmp_path, wall):
         assert await client.get_value("token") == b"t"
 
 
-@pytest.mark.slow
 async def test_a_renewal_before_a_crash_is_honored(tmp_path, wall):
     await put_token(tmp_path / "data")
     wall.now += HOUR - 60
@@ -157,7 +149,6 @@ async def test_a_renewal_before_a_crash_is_honored(tmp_path, wall):
     assert await time_left(tmp_path / "crashed") == 59  # with the margin
 
 
-@pytest.mark.slow
 @pytest.mark.process
 async def test_a_host_that_sigterm_ends_serves_no_expired_key_in_its_next_run(tmp_path, wall):
     program = (
@@ -186,7 +177,6 @@ async def crashing(folder):
     copy.rename(folder)
 
 
-@pytest.mark.slow
 async def test_the_time_counts_across_several_crashes(tmp_path, wall):
     async with crashing(data := tmp_path / "data") as client:
         await client.put("token", "t", ttl=HOUR)
@@ -197,7 +187,6 @@ async def test_the_time_counts_across_several_crashes(tmp_path, wall):
     assert await time_left(data) == 40
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("appended_min", [0, 1000])
 async def test_a_reused_id_keeps_its_longer_ttl_after_a_crash(tmp_path, wall, monkeypatch, appended_min):
     monkeypatch.setattr(stopped_time, "_APPENDED_MIN", appended_min)
@@ -208,7 +197,6 @@ async def test_a_reused_id_keeps_its_longer_ttl_after_a_crash(tmp_path, wall, mo
     assert await time_left(data) == 50
 
 
-@pytest.mark.slow
 async def test_concurrent_renewals_are_all_recorded_in_a_file_that_stays_small(tmp_path, wall, monkeypatch):
     async def renew(lease):
         for _ in range(20):
@@ -231,7 +219,6 @@ async def test_concurrent_renewals_are_all_recorded_in_a_file_that_stays_small(t
         assert {round((await client.lease_time_to_live(one)).TTL / 60) for one in leases} == {51}  # with the margin
 
 
-@pytest.mark.slow
 async def test_a_clock_that_is_set_during_a_run_that_crashes_does_not_shorten_a_lease(tmp_path, wall):
     right, wall.now = wall.now, 0.0
     async with crashing(data := tmp_path / "data") as client:
@@ -242,7 +229,6 @@ async def test_a_clock_that_is_set_during_a_run_that_crashes_does_not_shorten_a_
     assert await time_left(data) == 60
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("may_delete", [True, False])
 async def test_a_renewal_that_cannot_be_recorded_is_honored_or_refused(tmp_path, wall, monkeypatch, caplog, may_delete):
     def fail(*_):
@@ -266,7 +252,6 @@ async def test_a_renewal_that_cannot_be_recorded_is_honored_or_refused(tmp_path,
         assert await time_left(data) == 60
 
 
-@pytest.mark.slow
 async def test_a_record_that_is_cut_off_only_delays_the_expiry(tmp_path, wall, caplog):
     async with crashing(data := tmp_path / "data") as client:
         await client.put("token", "t", lease=(lease := await client.lease_grant(HOUR)))
@@ -277,7 +262,6 @@ async def test_a_record_that_is_cut_off_only_delays_the_expiry(tmp_path, wall, c
     assert "failed to read the leases' deadlines" in caplog.text
 
 
-@pytest.mark.slow
 async def test_a_session_is_renewed_while_the_disk_stalls_and_a_crash_honors_that(tmp_path, wall, monkeypatch):
     resumed = threading.Event()
     async with embed(tmp_path / "data") as client:
@@ -295,7 +279,6 @@ async def test_a_session_is_renewed_while_the_disk_stalls_and_a_crash_honors_tha
     assert await time_left(tmp_path / "crashed") == 0
 
 
-@pytest.mark.slow
 async def test_a_run_that_ends_before_it_serves_keeps_the_deadlines(tmp_path, wall, monkeypatch):
     async def never_resume(self):
         while self._lessor.term is None:
@@ -313,15 +296,12 @@ async def test_a_run_that_ends_before_it_serves_keeps_the_deadlines(tmp_path, wa
     assert await time_left(tmp_path) == 50
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", HOLDERS["embedded_deadline"])
 async def test_the_deadlines_that_an_earlier_release_saved_count(tmp_path, wall, release):
     wall.now = thaw(release, "embedded_deadline", tmp_path).expected + 600
     assert await time_left(tmp_path) == 50
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(("run", "minutes"), [(embed, 58), (crashing, 59)])  # a crash leaves the renewal's margin
 async def test_rolling_back_honors_a_renewal(tmp_path, wall, monkeypatch, run, minutes):
     monkeypatch.setattr(stopped_time, "_CLOCK_SECONDS", HOUR)  # so that the renewal is appended
@@ -334,13 +314,11 @@ async def test_rolling_back_honors_a_renewal(tmp_path, wall, monkeypatch, run, m
     await trio.run_process(command, cwd=extract_earlier_version(tmp_path / "old", PREVIOUS), stdin=subprocess.DEVNULL)
 
 
-@pytest.mark.slow
 async def test_a_renewal_by_1_6_0_is_honored(tmp_path, wall):
     wall.now = thaw("1.6.0", "embedded_renewal", tmp_path).expected + HOUR + 60
     assert await time_left(tmp_path) == 60
 
 
-@pytest.mark.slow
 async def test_a_damaged_file_only_delays_the_expiry(tmp_path, wall, caplog):
     await put_token(tmp_path)
     content = bytearray((file := Layout(tmp_path).lease_deadlines).read_bytes())

@@ -23,7 +23,6 @@ with embed("data") as client:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize(("end", "code"), [("exit", 0), ("sigterm", -signal.SIGTERM)])
 def test_a_child_that_outlives_the_member_does_not_keep_its_directory_locked(tmp_path, end, code):

@@ -18,7 +18,6 @@ def _short_socket_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.slow
 async def test_a_new_member_starts_with_settings_that_imply_another_cluster_id() -> None:
     """A restore with another token changes the cluster's ID, and a replaced member starts with its usual settings."""
     usual: dict[str, Any] = {"name": "b", "initial_cluster": {"a": "unix://a:1", "b": "unix://b:1"}, **FAST}

@@ -17,8 +17,6 @@ from trioetcd.startup.restore import pending_restore
 from trioetcd.startup.restore.pending_restore import leave_snapshot
 from trioetcd.storage.disk.filesystem import OsFileSystem
 
-pytestmark = pytest.mark.slow
-
 FAST = {"heartbeat_interval": 20, "election_timeout": 200, "strict_reconfig_check": False}
 FIRST: dict[str, Any] = {"name": "a", "listen_peer_urls": "unix://a:1", "listen_client_urls": "unix://a:2", **FAST}
 SECOND: dict[str, Any] = {"name": "b", "listen_peer_urls": "unix://b:1", "join": ["unix://a:2"], **FAST}

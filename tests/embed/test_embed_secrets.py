@@ -46,7 +46,6 @@ def leaks(log: str, password: str) -> list[str]:
     return [line for line in log.splitlines() if TOKEN.search(line) or any(form in line for form in forms)]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("flavor", "tokens"), [("trio", "simple"), ("asyncio", "jwt"), ("blocking", "simple")])
 def test_an_embedded_member_and_its_clients(
     flavor: str, tokens: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -77,7 +76,6 @@ def test_an_embedded_member_and_its_clients(
     assert leaks(caplog.text, PASSWORD) == []
 
 
-@pytest.mark.slow
 async def test_peers_and_the_proxy(autojump_clock: object, caplog: pytest.LogCaptureFixture) -> None:
     async with VirtualEtcd(3, auth=True).running() as etcd, proxied(etcd.cluster) as proxy:
         user, password = etcd.credentials
@@ -91,7 +89,6 @@ async def test_peers_and_the_proxy(autojump_clock: object, caplog: pytest.LogCap
     assert leaks(caplog.text + etcd.logs(), password) == []
 
 
-@pytest.mark.slow
 def test_the_s3_library(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     tokens = []
 
@@ -130,7 +127,6 @@ def dependencies(name: str, *extras: str) -> Iterator[str]:
             yield from dependencies(needed.name, *needed.extras)
 
 
-@pytest.mark.slow
 def test_every_library_that_can_log_has_been_reviewed() -> None:
     """A compiled library that forwards its records to Python contains the name `getLogger` too."""
     found = {

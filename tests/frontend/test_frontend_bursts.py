@@ -14,7 +14,6 @@ from trioetcd.storage.mvcc.watch_burst import Burst
 from trioetcd.storage.mvcc.watch_delivery import SharedEvent, WatchDelivery, split_delivery, unsplit_bytes_max
 
 
-@pytest.mark.slow(quick_cases=6)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_burst_is_encoded_like_separate_responses(seed):
     random, encoder = Random(seed), ResponseEncoder()

@@ -96,7 +96,6 @@ async def until_all_ended(listener: ClientListener) -> None:
         await trio.lowlevel.checkpoint()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", OPENINGS)
 async def test_client_disconnects_are_processed_in_batches(member: FakeMember, kind: str) -> None:
     async with serving(member) as (listener, turns, address):
@@ -109,7 +108,6 @@ async def test_client_disconnects_are_processed_in_batches(member: FakeMember, k
         assert turns.most <= STEPS_A_TURN_MAX
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["silent", "HTTP/1.1", "JSON watch", "WebSocket"])
 async def test_shutdown_closes_client_connections_in_batches(member: FakeMember, kind: str) -> None:
     async with serving(member) as (listener, turns, address):

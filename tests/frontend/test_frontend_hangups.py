@@ -109,27 +109,22 @@ def system(request):
         yield
 
 
-@pytest.mark.long(ci_cases=7)
-@pytest.mark.slow
 @pytest.mark.parametrize("writer", WRITERS)
 async def test_a_lost_write_is_not_repeated_after_its_client_hangs_up(autojump_clock, system, writer):
     assert not await is_applied(writer, hangs_up=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("writer", [name for name in WRITERS if name != "websocket"])
 async def test_a_lost_write_is_repeated_while_its_client_waits(autojump_clock, writer):
     assert await is_applied(writer, hangs_up=False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("hangs_up", [False, True])
 @pytest.mark.parametrize("writer", ["json", "grpc"])
 async def test_the_proxy_cancels_a_write_whose_client_hangs_up(autojump_clock, writer, hangs_up):
     assert await is_applied(writer, hangs_up=hangs_up, is_proxied=True) is not hangs_up
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_a_client_that_half_closes_after_its_request_gets_the_response(autojump_clock, system):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
@@ -154,7 +149,6 @@ LARGE_READS = {
 }
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("following", [b"", http(b"/v2/keys/k?wait=true", b"", method=b"GET")], ids=["last", "wait"])
 @pytest.mark.parametrize("read", LARGE_READS)
 async def test_a_slow_client_that_half_closes_gets_all_of_a_sliced_response(autojump_clock, system, read, following):

@@ -9,7 +9,6 @@ from trioetcd.api import messages as m
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "json", "escaped json", "large json"])
 async def test_a_transaction_nested_128_levels_deep_is_applied_by_every_member(
     autojump_clock: object, protocol: str

@@ -57,9 +57,6 @@ async def memory_of_watchers(count: int, protocol: str, *, is_proxied: bool, is_
         return grown
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda is_replay: is_replay)
 @pytest.mark.parametrize(
     ("protocol", "is_proxied", "is_replay"),
     [

@@ -25,8 +25,6 @@ def mutate(sample: bytes, places: list[int], random: Random) -> bytes:
     return bytes(data)
 
 
-@pytest.mark.long(ci_cases=6)
-@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_fuzzed_input_causes_no_unexpected_error(name, tmp_path):
     target, random = TARGETS[name](tmp_path), Random(name)

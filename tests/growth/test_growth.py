@@ -35,8 +35,6 @@ def test_the_table_has_every_rpc() -> None:
     assert {state for operation in OPERATIONS.values() for state in operation.grows_with} <= set(STATES)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda state, auth: auth or state not in {"keys", "watchers"})
 @pytest.mark.parametrize("auth", [False, True], ids=["open", "auth"])
 @pytest.mark.parametrize("state", STATES)
 def test_work_grows_only_with_the_state_that_a_request_needs(state: str, auth: bool) -> None:

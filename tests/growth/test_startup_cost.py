@@ -1,13 +1,10 @@
 """A member's startup, which every test with `virtual_etcd` pays three times, builds each table once."""
 
-import pytest
-
 from tests.harness.work import counting
 from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow
 def test_each_member_builds_its_table_of_methods_once() -> None:
     async def start() -> None:
         async with VirtualEtcd().running() as etcd:

@@ -57,7 +57,6 @@ def test_stale_watchers_do_not_delay_one_that_is_nearly_current(machine: StateMa
     assert replays_until(machine, lambda: recent.events_pending, [2]) <= 3
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("start", [2, CHANGES // 2])
 @pytest.mark.parametrize("arrivals", [[2], [CHANGES], [2, CHANGES]], ids=["stale", "recent", "both"])
 def test_a_watcher_catches_up_however_many_others_arrive(machine: StateMachine, start: int, arrivals) -> None:
@@ -73,7 +72,6 @@ def test_stale_watchers_share_their_replays(machine: StateMachine) -> None:
     assert replays_until(machine, lambda: not machine.watch_hub.has_unsynced, []) <= 3 * FULL_REPLAYS
 
 
-@pytest.mark.slow
 def test_watching_distinct_prefixes_takes_about_linear_work() -> None:
     def work_per_watcher(count: int) -> float:
         stream = WatchStream(StateMachine.open(engine=MemoryEngine()).watch_hub, lambda: None)
@@ -115,7 +113,6 @@ async def test_repeated_refusals_on_a_stream_are_paced_and_delay_nothing_else(au
         assert await seconds_until_refused(stream) == 0
 
 
-@pytest.mark.slow
 def test_clients_with_one_watcher_each_share_their_replays(machine: StateMachine) -> None:
     for client in range(500):
         WatchStream(machine.watch_hub, lambda: None, client=client).create(m.WatchCreateRequest(b"quiet", b"", 2))

@@ -24,7 +24,6 @@ async def _watch(world: World, revision: int) -> None:
     stream.send(m.WatchRequest(cancel_request=m.WatchCancelRequest(0)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("call", [_put, _watch])
 async def test_a_light_client_does_not_wait_for_the_replays_of_a_heavy_one(autojump_clock, call) -> None:
     async with open_world(auth=True) as world:

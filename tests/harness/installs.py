@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from tests.harness.programs import cache_folder
-from tests.harness.tiers import require, require_full_run
+from tests.harness.tiers import NETWORK, need, require
 
 PYTHON_ETCD3 = ("etcd3==0.12.0", "tenacity==9.3.0")
 NODE_ETCD3 = ("etcd3@1.1.2", "@grpc/grpc-js@1.14.7")
@@ -46,7 +46,7 @@ def kube_apiserver() -> str:
 
 def conda_program(name: str) -> str:
     """Return the path of a program: the one on PATH, or else conda-forge's, installed with micromamba."""
-    require_full_run()
+    need(name)
     if path := shutil.which(name):
         return path
     return str(_conda_package(CONDA_PACKAGES[name]) / name)
@@ -54,7 +54,7 @@ def conda_program(name: str) -> str:
 
 def python(version: str) -> str:
     """Return the path of a Python such as "3.14": the one on PATH, or else conda-forge's."""
-    require_full_run()
+    need(f"python{version}")
     # A version manager's shim is on PATH even if it cannot run that version, and Debian's Python may lack venv.
     path = shutil.which(f"python{version}")
     if path and not subprocess.run([path, "-c", "import ensurepip"], capture_output=True, check=False).returncode:
@@ -74,7 +74,7 @@ def _conda_package(package: str) -> Path:
 
 def promtool() -> str:
     """Return the path of promtool: the one on PATH, or else Debian's. conda-forge's Prometheus does not include it."""
-    require_full_run()
+    need("promtool")
     if path := shutil.which("promtool"):
         return path
     require("apt-get")
@@ -100,7 +100,7 @@ def guest_kernel() -> Path:
 
 def installed(name: str, command: list[str], *, seconds_max: float = INSTALL_SECONDS_MAX) -> Path:
     """Return a directory of the cache, after running `command` in it unless it has already succeeded there."""
-    require_full_run()  # The quick tests need no network.
+    need(NETWORK)
     folder = cache_folder() / name
     folder.mkdir(parents=True, exist_ok=True)
     done = folder / "installed"

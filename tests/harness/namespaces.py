@@ -22,7 +22,7 @@ import dns.rdatatype
 import dns.rrset
 
 from tests.harness.servers import REPOSITORY
-from tests.harness.tiers import Unavailable, require
+from tests.harness.tiers import Unavailable, require, require_root
 
 _CLONE_NEWNET = 0x4000_0000
 NEAR_ADDRESS = "10.77.1.2"
@@ -30,6 +30,7 @@ NEAR_ADDRESS = "10.77.1.2"
 
 
 def require_namespaces() -> None:
+    require_root()
     command = [require("unshare"), "--mount", "--net", require("setpriv"), "--reuid=65532", "true"]
     if subprocess.run(command, capture_output=True, check=False).returncode:
         raise Unavailable("creating namespaces and changing the user require root")

@@ -3,11 +3,8 @@
 
 import argparse
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from random import Random
-
-DIFFERS = "Differs,"
-"""Starts the line for a case that has passed with another outcome than the recorded one."""
 
 
 def add_sample_options(parser: argparse.ArgumentParser) -> None:
@@ -20,9 +17,7 @@ def cpu_seconds() -> float:
     return sum(os.times()[:4])
 
 
-def sampled[Case](
-    cases: Iterable[Case], arguments: argparse.Namespace, clock: Callable[[], float] = cpu_seconds
-) -> Iterator[Case]:
+def sampled[Case](cases: Iterable[Case], arguments: argparse.Namespace) -> Iterator[Case]:
     """Yield all cases in order, or the sample that the options select. A case that has begun is never cut short."""
     if arguments.sample_seconds is None:
         yield from cases
@@ -32,6 +27,6 @@ def sampled[Case](
     for case in shuffled:
         yield case
         count += 1
-        if clock() >= arguments.sample_seconds:
+        if cpu_seconds() >= arguments.sample_seconds:
             break
     print(f"Sampled {count} of {len(shuffled)} cases", flush=True)

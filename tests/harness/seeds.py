@@ -1,11 +1,11 @@
-"""The command line of the randomized tests that run one seed after another.
+"""Seeds for randomized tests.
 
-`python -m tests.harness.seeds MODULE:FUNCTION` runs any function of a seed, such as a parametrized test.
+`python -m tests.harness.seeds MODULE:FUNCTION` runs any function of a seed until it fails. `make mutants` searches for
+planted bugs in this way.
 """
 # ruff: noqa: T201
 
 import argparse
-import os
 import secrets
 import signal
 import sys
@@ -16,21 +16,20 @@ from collections.abc import Callable, Mapping
 from pkgutil import resolve_name
 from random import Random
 
+from trioetcd import __version__
 from trioetcd.util.error_groups import first_error, leaves
 
 SEED_SECONDS_MAX = 60  # of CPU time
-SEED_VARIABLE = "TRIOETCDTEST_SEED"
-"""Set by `python -m tests long-tests --seed`."""
 
 
 def drawn_seeds() -> list[int]:
-    """Return ten seeds for a long test, which differ with each release. They are above the fixed seeds that CI runs."""
-    return Random(int(os.environ.get(SEED_VARIABLE, "0"))).sample(range(1000, 10**9), 10)
+    """Return ten seeds that differ with each release, and are above the seeds that tests list."""
+    return Random(__version__).sample(range(1000, 10**9), 10)
 
 
-def run_seeds(run_seed: Callable[[int], Mapping[str, int] | None], description: str | None) -> int:
+def run_seeds(run_seed: Callable[[int], Mapping[str, int] | None]) -> int:
     """Run seeds until one raises, and return the exit code. `run_seed` may return counts of what it reached."""
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)")
     parser.add_argument("--count", type=int, default=10**9, help="stop after this many seeds")
     parser.add_argument("--seconds", type=float, default=60, help="stop after this much CPU time (default: 60)")
@@ -61,4 +60,4 @@ def _interrupt(*_: object) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(run_seeds(resolve_name(sys.argv.pop(1)), __doc__))
+    sys.exit(run_seeds(resolve_name(sys.argv.pop(1))))

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.harness.tiers import require_full_run
+from tests.harness.tiers import NETWORK, need
 
 ROOT = Path(__file__).parents[2]
 PINNED = ("--constraint", ROOT / "constraints.txt")
@@ -20,7 +20,7 @@ def run(*command: str | Path, cwd: Path | None = None, status: int = 0) -> str:
 
 
 def uv(*arguments: str | Path) -> str:
-    require_full_run()
+    need(NETWORK)
     return run(sys.executable, "-m", "uv", "--no-python-downloads", *arguments)
 
 

@@ -11,7 +11,7 @@ from tests.setups.clusters import Setup, Workshop
 from tests.setups.commands import ROWS, Cell
 from tests.setups.launcher import Launcher, Process, launching
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 REFUSED = {
     "darwin": (),
@@ -48,7 +48,6 @@ def workshop(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield PlatformWorkshop(simulated, real, new("shared"), REFUSED[request.param])
 
 
-@pytest.mark.long(when=lambda workshop, name: (workshop, name) != ("win32", "keys"))
 @pytest.mark.parametrize("name", ROWS)
 def test_row(workshop: PlatformWorkshop, name: str) -> None:
     with workshop.cluster(Setup(tls="mutual")) as cluster, workshop.real.launcher.scope():

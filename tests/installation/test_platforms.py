@@ -22,7 +22,6 @@ def run_on(platform: str, folder: Path, *arguments: str | Path) -> subprocess.Co
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, encoding="utf-8", check=False)
 
 
-@pytest.mark.slow
 def test_the_server_runs_on_simulated_macos_and_uses_f_fullfsync(tmp_path: Path) -> None:
     done = run_on("darwin", tmp_path, HERE / "smoke.py", "server")
     assert done.returncode == 0, done.stderr
@@ -30,13 +29,11 @@ def test_the_server_runs_on_simulated_macos_and_uses_f_fullfsync(tmp_path: Path)
         assert re.search(rf"^F_FULLFSYNC .*{synced}$", done.stderr, re.MULTILINE), synced
 
 
-@pytest.mark.slow
 def test_the_client_and_testing_clusters_run_on_simulated_windows(tmp_path: Path) -> None:
     done = run_on("win32", tmp_path, HERE / "smoke.py", "client")
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.slow
 def test_the_server_exits_with_a_clear_error_if_leveldb_is_not_installed(tmp_path: Path) -> None:
     urls = ("--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0")
     done = run_on("win32", tmp_path, "-m", "trioetcd", "serve", *urls, "--advertise-client-urls=http://127.0.0.1:0")
@@ -46,7 +43,6 @@ def test_the_server_exits_with_a_clear_error_if_leveldb_is_not_installed(tmp_pat
     assert [*tmp_path.iterdir()] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("package", ["plyvel", "plyvel_next"])
 def test_a_binding_that_cannot_be_loaded_is_reported_with_the_error_of_the_loader(tmp_path: Path, package: str) -> None:
     reason = "libleveldb.so.1d: cannot open shared object file"
@@ -59,7 +55,6 @@ def test_a_binding_that_cannot_be_loaded_is_reported_with_the_error_of_the_loade
     assert reason in message
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["ls", "du"])
 def test_any_key_can_be_listed_into_a_pipe_on_windows(tmp_path: Path, command: str) -> None:
     with MemoryServer() as etcd, etcd.connect() as client:
@@ -70,7 +65,6 @@ def test_any_key_can_be_listed_into_a_pipe_on_windows(tmp_path: Path, command: s
     assert re.findall(r"k\S+/", done.stdout) == ["k世/", r"k\xff/"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("platform", "line", "reason"),
     [

@@ -18,7 +18,7 @@ from tests.harness.tiers import require
 from tests.installation.hosts import ADDRESSES, PYTHON_VERSION, SHARED, Session, four_hosts
 from trioetcd import __version__
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]
 
 SDIST = f"trioetcd-{__version__}.tar.gz"
 PROGRAM_OUTPUT = "b'hello'\nother/ is not allowed\n"
@@ -140,7 +140,6 @@ def restore_a_snapshot(reader: Session) -> None:
     assert sorted(re.findall(r", started, (.+?), .*, false\n", members)) == [ADDRESSES[n] for n in (0, 1, 3)]
 
 
-@pytest.mark.long  # CI runs its cluster on one host
 def test_the_tutorial_works_as_written(reader: Session, tmp_path: Path, prometheus: Path) -> None:
     shutil.copytree(prometheus, tmp_path / "prometheus", symlinks=True, ignore=shutil.ignore_patterns("*.deb", "share"))
     steps, browser = blocks(), chromium()

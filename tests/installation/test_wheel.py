@@ -41,6 +41,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return next(folder.glob("*.whl"))
 
 
+@pytest.mark.always
 def test_the_wheel_ships_the_license_and_the_notice(wheel: Path) -> None:
     with ZipFile(wheel) as archive:
         assert {Path(name).name for name in archive.namelist() if "/licenses/" in name} == {"LICENSE", "NOTICE"}
@@ -68,7 +69,6 @@ def pyright_errors(python: Path, folder: Path) -> dict[tuple[str, int], str]:
     return {(Path(one["file"]).name, one["range"]["start"]["line"] + 1): one["message"] for one in found}
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("check", [mypy_errors, pyright_errors], ids=["mypy", "pyright"])
 def test_type_checkers_accept_the_examples_and_report_deliberate_type_errors(
     python: Path, tmp_path: Path, check
@@ -86,6 +86,7 @@ def test_type_checkers_accept_the_examples_and_report_deliberate_type_errors(
     assert errors.keys() == mistakes
 
 
+@pytest.mark.always
 def test_pytest_snippets_from_the_docs_and_the_examples_pass_in_a_new_project(python: Path, tmp_path: Path) -> None:
     pages = "\n".join((ROOT / page).read_text() for page in ("README.md", "docs/PYTEST.md"))
     for number, code in enumerate(re.findall(r"^```python testing\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)):
@@ -105,7 +106,6 @@ def test_client_and_server_work_with_the_minimum_declared_dependency_versions(wh
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
-@pytest.mark.long  # depends on what other projects have published
 @pytest.mark.parametrize("installer", ["pip", "uv"])
 def test_the_suggested_commands_install_the_backup_extra(wheel: Path, tmp_path: Path, installer: str) -> None:
     python = install(tmp_path / "a project", wheel, *PINNED, *(["pip"] if installer == "pip" else []))
@@ -123,20 +123,17 @@ def test_the_suggested_commands_install_the_backup_extra(wheel: Path, tmp_path: 
         assert bytes(explicit_client(port, seconds_max=60).get("saved").bytes()).startswith(b"age-encryption.org")
 
 
-@pytest.mark.long  # depends on what other projects have published
 def test_the_server_works_with_the_newest_dependencies(wheel: Path, tmp_path: Path) -> None:
     python = install(tmp_path, wheel, python=installs.python(NEWEST_WITH_LEVELDB))
     run(python, SMOKE, "client", "server", cwd=tmp_path)
 
 
-@pytest.mark.long  # depends on what other projects have published
 def test_the_model_based_storage_test_passes_with_the_plyvel_next_package(wheel: Path, tmp_path: Path) -> None:
     require("cc")
     python = install(tmp_path, wheel, *PINNED, python=installs.python(NEWEST_WITH_LEVELDB))
     assert "passed on LevelDB 1.23" in run(python, "-m", "tests.storage.model", "--seed=100", "--count=8", cwd=ROOT)
 
 
-@pytest.mark.long  # depends on what other projects have published
 def test_the_client_installs_and_runs_on_the_newest_python_without_a_compiler(
     wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,7 +160,6 @@ def test_installing_needs_no_compiler(platform: str, version: str) -> None:
     assert ("\nplyvel" in resolved) == ("windows" not in platform and version == NEWEST_WITH_LEVELDB)
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("version", [NEWEST_WITH_LEVELDB, NEWEST_PYTHON])
 def test_the_dependencies_of_make_test_need_no_compiler(version: str) -> None:
     target = ("--python-platform=x86_64-manylinux_2_28", f"--python-version={version}", "--python", sys.executable)

@@ -4,8 +4,6 @@ import ast
 import re
 from pathlib import Path
 
-import pytest
-
 import trioetcd
 
 ROOT = Path(__file__).parents[2]
@@ -21,7 +19,6 @@ def members_of(owner: ast.ClassDef) -> set[str]:
     return methods | attributes | {one.id for one in stored if isinstance(one, ast.Name) and one in fields}
 
 
-@pytest.mark.slow
 def test_every_member_of_a_class_that_a_design_document_names_exists() -> None:
     named = set(re.findall(r"`(_?[A-Z]\w+)\.(\w+)`", PAGES))
     has_class = re.compile(rf"^class ({'|'.join({owner for owner, _ in named})})\b", re.MULTILINE)

@@ -32,7 +32,6 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         yield member
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.CaptureFixture[str]) -> None:
     """The first run finds no keys. The second finds those of the first and of the reader, but no key history."""
@@ -48,7 +47,6 @@ def test_a_documented_program_runs(server: Server, program: str, capsys: pytest.
         assert [key for key in neighbors if client.get_value(key) is None] == []
 
 
-@pytest.mark.slow
 def test_documented_programs_pass_mypy_strict(tmp_path: Path) -> None:
     pytest.importorskip("mypy", reason="no mypy: `pip install --group lint` brings it")
     files = []
@@ -68,7 +66,6 @@ def fenced(kind: str, *pages: str) -> list[str]:
     return found
 
 
-@pytest.mark.slow
 def test_the_documented_embedded_server_examples_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

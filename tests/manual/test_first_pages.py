@@ -14,7 +14,7 @@ from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import require
 from tests.manual.page import Page
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """The pages that are generated from the commands and from the conformance tests are current."""
 
-import pytest
 from click.testing import CliRunner
 
 from scripts import command_reference
@@ -15,7 +14,6 @@ def test_the_page_of_differences_is_current() -> None:
     )
 
 
-@pytest.mark.slow
 def test_the_command_reference_has_the_help_of_every_command() -> None:
     page = command_reference.render()
     sections = {part.partition("\n")[0]: part for part in page.replace("\n#### ", "\n### ").split("\n### ")}

@@ -3,7 +3,6 @@
 import posixpath
 import re
 
-import pytest
 import yaml
 
 from scripts import command_reference
@@ -39,7 +38,6 @@ def test_the_readme_and_the_site_group_the_guide_alike() -> None:
     assert table_groups("README.md") == site_groups(guide)
 
 
-@pytest.mark.slow
 def test_the_index_and_the_site_group_the_reference_alike() -> None:
     index, *groups = NAV[-1]["Reference"]
     assert pages_in(index) == [INDEX]

@@ -114,7 +114,6 @@ def test_a_cluster_migrates_and_rolls_back_without_losing_a_write(page: Page) ->
     assert "revision 1000000" in page.run(f'{restore}trioetcd check "$NAME.restored"')
 
 
-@pytest.mark.long  # CI runs the procedure without kube-apiserver
 @pytest.mark.timeout(600)
 def test_kube_apiserver_loses_no_writes_or_watch_events_during_migration_and_rollback(page: Page) -> None:
     deployment = Deployment(page)
@@ -134,7 +133,6 @@ def test_kube_apiserver_loses_no_writes_or_watch_events_during_migration_and_rol
     assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
 
 
-@pytest.mark.slow
 def test_the_documented_commands_copy_keys_between_clusters(page: Page) -> None:
     with MemoryServer() as old, MemoryServer() as new, old.connect() as source, new.connect() as target:
         source.put("a", "b")

@@ -13,7 +13,7 @@ from tests.process.writer import Writer
 from trioetcd.client import LeaseLost, PermissionDenied
 from trioetcd.client.blocking import connect
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture

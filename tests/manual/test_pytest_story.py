@@ -3,11 +3,7 @@
 import re
 import shlex
 
-import pytest
-
 from tests.manual.story import FIX, PROGRAM, REPORT, fits_the_text, reports, run_pytest
-
-pytestmark = pytest.mark.slow
 
 
 def outline(report):

@@ -13,8 +13,8 @@ from tests.manual.programs import FENCED
 README = (REPOSITORY / "README.md").read_text()
 
 
-@pytest.mark.slow
 @pytest.mark.process
+@pytest.mark.always
 def test_the_first_commands_run_without_etcdctl(tmp_path: Path) -> None:
     page = Page("../README.md", tmp_path)
     try:

@@ -19,8 +19,6 @@ from trioetcd.client import LeaseLost, LeaseNotFound, Unavailable, aio
 from trioetcd.client.bridge import thread
 from trioetcd.client.recipes.locks import key_queue
 
-pytestmark = pytest.mark.slow
-
 SECONDS_MAX = 60
 REGISTER = program_under("Register and discover services")
 QUEUE = program_under("Distribute work with a queue")

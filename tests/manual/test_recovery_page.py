@@ -14,7 +14,7 @@ from tests.manual.page import Page
 from trioetcd.client import LeaseLost, connect
 from trioetcd.storage.engine.binding import plyvel
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 NAMES = ("m1", "m2", "m3")
 NO_QUORUM, LOST_DISK, DELETED, ALL_LOST = (

@@ -11,7 +11,7 @@ from trioetcd.client import PermissionDenied
 from trioetcd.client.blocking import connect
 from trioetcd.testing.server import MemoryServer
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture

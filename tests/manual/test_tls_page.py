@@ -18,7 +18,7 @@ from tests.process.writer import Writer
 from trioetcd.client import EtcdError, PermissionDenied, Tls
 from trioetcd.client.blocking import Client, connect
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 MEMBERS = ("m1", "m2", "m3")
 

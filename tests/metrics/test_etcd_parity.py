@@ -55,7 +55,6 @@ def shapes(text: str) -> dict[str, tuple[str, set[str], set[float]]]:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_names_types_labels_and_buckets_match_etcd(tmp_path: Path) -> None:
     found = []
     for kind in ("newest-etcd", "trioetcd"):
@@ -96,7 +95,6 @@ def use_labeled_families(server: Server) -> None:
     request(server, "POST", "/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": 10, "alarm": "NOSPACE"})
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_real_etcd_exports_each_of_our_metric_families_with_the_same_type(tmp_path: Path) -> None:
     ours, old = (lone_member(kind, tmp_path / kind, extra=["--enable-v2"]) for kind in ("trioetcd", "etcd"))
@@ -169,7 +167,6 @@ async def test_health_checks_alarms_v2_requests_and_failed_calls_update_their_me
     assert values == dict.fromkeys(AFTER_UNUSUAL_REQUESTS, 1)
 
 
-@pytest.mark.slow
 async def test_snapshot_in_progress_gauges_are_nonzero_only_during_a_snapshot_transfer(
     autojump_clock: MockClock,
 ) -> None:

@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from contextlib import suppress
 
-import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 from trio.testing import MockClock
@@ -63,7 +62,6 @@ def total(samples: Samples, name: str, labels: Mapping[str, str]) -> float:
     return sum(found)
 
 
-@pytest.mark.slow
 async def test_metrics_used_by_the_etcd_monitoring_mixin_exist_and_are_updated(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, metrics="extensive", snapshot_count=5) as cluster:
         leader = await cluster.wait_leader()

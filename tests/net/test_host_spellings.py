@@ -163,7 +163,6 @@ def test_a_proxy_listens_on_every_address(spelling):
     run(test, LINK_LOCAL)
 
 
-@pytest.mark.slow(quick_cases=8)
 @each_spelling
 def test_a_peer_is_resolved_dialed_and_verified(spelling, authority):
     host = SPELLINGS[spelling]
@@ -187,7 +186,6 @@ def test_a_peer_url_fits_in_headers(spelling):
     assert read_headers({b"x-peerurls": url.encode()}).peer_urls == (url,)
 
 
-@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("kind", ["files", "context"])
 @each_spelling
 def test_a_client_dials_and_verifies_only_the_right_certificate(spelling, kind, authority):
@@ -205,7 +203,6 @@ def test_a_client_dials_and_verifies_only_the_right_certificate(spelling, kind, 
     run(test, host)
 
 
-@pytest.mark.slow(quick_cases=6)
 @each_spelling
 def test_an_automatic_certificate_names_the_host(spelling, tmp_path):
     host, certificate, key = SPELLINGS[spelling], tmp_path / "cert.pem", tmp_path / "key.pem"
@@ -221,7 +218,6 @@ def test_an_automatic_certificate_names_the_host(spelling, tmp_path):
     run(test, host)
 
 
-@pytest.mark.slow(quick_cases=2)
 @each_spelling
 async def test_the_whitelist_admits_a_client_that_spells_the_host_alike(autojump_clock, spelling):
     authority = parse_endpoint(f"{spelling}:2379").authority
@@ -273,7 +269,6 @@ def test_a_proxy_refuses_to_forward_to_itself(spelling):
     refuse_own_address([endpoint], ("127.0.0.2", 2379), name="proxy")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("spelling", ["[fe80::a%25lo]", "bücher.test"])
 def test_members_form_a_cluster_and_admit_another(spelling, tmp_path: Path):
     """Flags keep their spelling, and `member add` escapes it. The ports are in a namespace of their own."""

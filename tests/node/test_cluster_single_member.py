@@ -92,7 +92,6 @@ async def test_a_full_disk_stops_the_member_and_loses_no_acknowledged_write(auto
         assert (await member.client.get("", prefix=True, count_only=True)).count in (written, written + 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("disk_seconds", [0.0, 0.02])
 @pytest.mark.parametrize("mode", CrashMode)
 async def test_a_crash_loses_no_acknowledged_write(
@@ -114,9 +113,7 @@ async def test_a_crash_loses_no_acknowledged_write(
             assert await contents(member) == written
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.TORN, CrashMode.ZEROED])
-@pytest.mark.slow
 async def test_acknowledged_writes_survive_a_crash_at_every_disk_operation(
     autojump_clock: MockClock, mode: CrashMode
 ) -> None:

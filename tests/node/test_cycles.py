@@ -100,8 +100,6 @@ async def attempt(call, client):
         await call(client)
 
 
-@pytest.mark.long(ci_cases=11)
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ["grpc", "json", "proxy"])
 @pytest.mark.parametrize("ending", ENDINGS)
 async def test_calls_and_streams_leave_no_cycles(autojump_clock, route, ending):
@@ -132,7 +130,6 @@ async def test_calls_and_streams_leave_no_cycles(autojump_clock, route, ending):
             assert_no_cycles(is_request_or_connection)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_streams_that_the_member_ends_leave_no_cycles(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path) as world:
@@ -154,7 +151,6 @@ class Key(str):
     __slots__ = ()
 
 
-@pytest.mark.slow
 @for_each_client
 async def test_no_client_keeps_the_arguments_of_a_failed_call(flavor):
     async def read_one(client, **options):

@@ -26,7 +26,6 @@ async def call_and_fail(client, request: object) -> None:
         await client.call(request)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shares_connection", [False, True])
 @pytest.mark.parametrize(
     "request_", [m.RangeRequest(key=b"k", serializable=True), m.HashKVRequest()], ids=["inline", "in a task"]

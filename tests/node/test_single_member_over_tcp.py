@@ -122,7 +122,6 @@ def garbled(random: Random, body: bytes) -> bytes:
     return body[:place] + other + body[place + random.choice([len(other), len(other), 0]) :]
 
 
-@pytest.mark.slow
 async def test_the_inline_fast_path_returns_the_same_responses_as_serving_requests_in_a_task(network: AnyPort) -> None:
     random = Random(0)
     requests = []
@@ -222,7 +221,6 @@ def live_connection_types() -> set[str]:
     return {type(one).__name__ for one in gc.get_objects()} & OF_A_CONNECTION
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 async def test_closed_connections_are_freed_without_garbage_collection(network: AnyPort) -> None:
     """Otherwise, thousands of closed connections leave half a million objects, whose collection takes a second."""
@@ -249,7 +247,6 @@ async def test_closed_connections_are_freed_without_garbage_collection(network: 
                 await trio.sleep(0.01)
 
 
-@pytest.mark.slow
 async def test_refused_input_leaves_no_cycles(network: AnyPort) -> None:
     def post(path: bytes, body: bytes, framing: bytes = b"") -> bytes:
         framing = framing or b"Content-Length: %d" % len(body)

@@ -54,7 +54,6 @@ async def supervise(role, error, *, contains_defects=True, is_started=True, byst
     return events, log, None
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_started", [True, False])
 @pytest.mark.parametrize("role", TaskRole)
 async def test_damage_has_one_consequence_in_every_task(autojump_clock, role, is_started):

@@ -24,7 +24,6 @@ async def respond_with_404(stream) -> None:
     await stream.aclose()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("serve", [hang_up, stay_silent, respond_with_404])
 async def test_peers_move_on_to_the_next_url(autojump_clock, nursery, serve) -> None:
     async with MemoryCluster(3) as cluster:

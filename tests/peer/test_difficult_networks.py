@@ -27,7 +27,6 @@ async def test_the_dial_timeout_grows_with_the_election_timeout(
             assert await cluster.wait_leader(timeout_seconds=120) in cluster.members
 
 
-@pytest.mark.slow
 async def test_the_read_timeout_grows_with_the_election_timeout(autojump_clock) -> None:
     capture = LogCapture()
     log = structlog.wrap_logger(None, processors=[capture])
@@ -58,7 +57,6 @@ class DropsUpgrades:
         return stream
 
 
-@pytest.mark.slow
 async def test_both_members_log_a_warning_when_a_proxy_drops_websocket_upgrades(autojump_clock, cluster) -> None:
     await cluster.add(1, peers=[1, 2], dialer=DropsUpgrades(cluster.network.host("m1")))
     await trio.sleep(5)  # the first failure is a refused connection
@@ -72,7 +70,6 @@ async def test_both_members_log_a_warning_when_a_proxy_drops_websocket_upgrades(
     assert reported == {("1", 426, False), ("1", None, True)}
 
 
-@pytest.mark.slow
 async def test_the_warnings_stop_once_the_proxy_forwards_upgrades(autojump_clock, cluster) -> None:
     proxy = DropsUpgrades(cluster.network.host("m1"))
     one, two = await cluster.add(1, peers=[1, 2], dialer=proxy), await cluster.add(2, peers=[1, 2])
@@ -85,7 +82,6 @@ async def test_the_warnings_stop_once_the_proxy_forwards_upgrades(autojump_clock
     assert (one.is_active(2), two.is_active(1), cluster.capture.entries) == (True, True, [])
 
 
-@pytest.mark.slow
 async def test_a_peer_cannot_flood_the_log_by_varying_its_error_responses(autojump_clock, cluster, nursery) -> None:
     async def refuse(stream) -> None:
         with suppress(trio.BrokenResourceError):

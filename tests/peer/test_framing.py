@@ -38,14 +38,12 @@ messages = st.builds(
 )
 
 
-@pytest.mark.slow
 @relaxed
 @given(st.lists(messages, max_size=4))
 def test_frames_round_trip(batch: list[Message]) -> None:
     assert decode_frame(encode_frame(batch)) == batch
 
 
-@pytest.mark.slow
 @relaxed
 @given(st.lists(messages, min_size=1, max_size=2), st.data())
 def test_a_corrupt_frame_is_rejected_or_decodes_to_valid_messages(batch: list[Message], data: st.DataObject) -> None:
@@ -116,7 +114,6 @@ def test_a_frame_over_the_size_limit_is_rejected_before_decoding(monkeypatch: py
         decode_frame(encode_frame([Message(MessageType.APP, entries=(Entry(1, 1, data=b"x" * 50),))]))
 
 
-@pytest.mark.slow
 @relaxed
 @given(messages)
 def test_the_message_size_estimate_is_at_least_a_third_of_the_encoded_size(message: Message) -> None:
@@ -131,7 +128,6 @@ def test_integers_padded_to_eight_bytes_are_decoded() -> None:
     assert decode_frame(frame) == [Message(MessageType.APP_RESP, to=1, from_=2, term=3, index=7)]
 
 
-@pytest.mark.slow
 @relaxed
 @given(st.lists(messages, max_size=4))
 def test_frames_are_plain_msgpack(batch: list[Message]) -> None:

@@ -61,7 +61,6 @@ async def talk(answer) -> tuple[list[bytes], Exception | None]:
     return got, ends[0]
 
 
-@pytest.mark.slow
 async def test_frames_are_received_intact_when_the_upgrade_response_is_split_at_any_byte() -> None:
     sent = b"".join(map(on_the_wire, FRAMES))
     for cut in range(1, 180):

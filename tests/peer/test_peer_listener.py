@@ -176,7 +176,6 @@ async def test_malformed_or_misaddressed_snapshot_requests_are_rejected(autojump
     assert one.handler.received == []
 
 
-@pytest.mark.slow
 async def test_the_sender_receives_the_error_when_a_large_snapshot_is_rejected_mid_upload(
     autojump_clock, cluster, one, make
 ) -> None:

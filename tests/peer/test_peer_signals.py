@@ -1,6 +1,5 @@
 """What a member logs and counts when the connections to a peer fail only in part."""
 
-import pytest
 import trio
 
 from trioetcd.config.flags import BY_NAME
@@ -50,7 +49,6 @@ async def test_a_member_behind_a_firewall_logs_the_cause_and_still_sends(autojum
         await two.handler.wait_received(2)
 
 
-@pytest.mark.slow
 async def test_starting_and_restarting_peers_cause_no_warning_about_connecting(autojump_clock, cluster) -> None:
     _, two = await cluster.pair()
     for pause_seconds in (0.1, 3.9, 4, 20):

@@ -156,7 +156,6 @@ async def test_message_order_is_preserved_on_a_stream_that_supports_only_blockin
     assert reader.frames > len(sent) // 2
 
 
-@pytest.mark.slow
 async def test_a_60_mb_message_is_delivered_intact(autojump_clock, cluster) -> None:
     one, two = await cluster.pair()
     message = Message(MessageType.APP, 2, 1, term=1, index=1, entries=(Entry(1, 2, data=bytes(60_000_000)),))

@@ -23,7 +23,6 @@ class RefusesStreams:
         return stream
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "refused",
     [b"/nothing", b"/raft/stream/append", b"/raft/stream"],

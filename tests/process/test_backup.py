@@ -12,7 +12,6 @@ from tests.process.snapshots import save
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
 def test_restoring_a_snapshot_keeps_keys_and_leases_and_assigns_a_new_member_id(tmp_path: Path) -> None:
     old = lone_member("trioetcd", tmp_path / "old")
     with running(old):

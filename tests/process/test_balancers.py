@@ -4,7 +4,6 @@ import re
 import socket
 from contextlib import AsyncExitStack, suppress
 
-import pytest
 import trio
 
 from tests.harness.relays import Relays
@@ -99,7 +98,6 @@ async def disturb(servers, relays, routes):
         await check("healed")
 
 
-@pytest.mark.slow
 def test_background_work_outlasts_restarts_and_partitions_behind_nginx_and_haproxy(tmp_path):
     nginx, haproxy = require("nginx", "/usr/sbin/nginx"), require("haproxy", "/usr/sbin/haproxy")
     servers = cluster_of("trioetcd", tmp_path, count=3)
@@ -120,7 +118,6 @@ def test_background_work_outlasts_restarts_and_partitions_behind_nginx_and_hapro
         trio.run(disturb, servers, relays, routes)
 
 
-@pytest.mark.slow
 async def test_streams_pass_through_nginx_with_its_default_buffering(tmp_path):
     nginx, (grpc, json) = require("nginx", "/usr/sbin/nginx"), free_ports(2)
     server = lone_member("trioetcd", tmp_path, extra=["--enable-v2"])

@@ -17,8 +17,8 @@ from tests.process.progress import (
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.always
 def test_acknowledged_writes_survive_killing_each_member_in_turn(tmp_path: Path) -> None:
     servers = cluster_of("trioetcd", tmp_path, count=3, extra=SNAPSHOT_FLAGS)
     with running(*servers), load(servers) as (writers, watchers):

@@ -15,7 +15,6 @@ from tests.process.small_disk import filled, small_disk
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
 def test_the_client_history_is_linearizable_across_a_simulated_power_loss(tmp_path, capfd, monkeypatch):
     monkeypatch.setattr(fault_run, "KINDS", ("lose_page_cache",))
     fault_run.run(tmp_path, seconds=1, seed=1)
@@ -25,8 +24,6 @@ def test_the_client_history_is_linearizable_across_a_simulated_power_loss(tmp_pa
     assert "detected a changed value" in output
 
 
-@pytest.mark.slow
-@pytest.mark.long  # the release check `faults` runs more of this
 def test_the_client_history_is_linearizable_while_members_change_their_release(tmp_path, capfd, monkeypatch):
     monkeypatch.setattr(fault_run, "KINDS", ("kill",))
     fault_run.run(tmp_path, seconds=1, seed=1, upgrade_from=fault_run.MIXED_RELEASE)
@@ -35,7 +32,6 @@ def test_the_client_history_is_linearizable_while_members_change_their_release(t
     assert "are linearizable" in output
 
 
-@pytest.mark.slow
 def test_a_leader_with_only_outbound_traffic_blocked_learns_of_the_new_leader(tmp_path):
     servers = cluster_of("trioetcd", tmp_path, count=3)
     relays = Relays(servers)

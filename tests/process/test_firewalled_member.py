@@ -11,7 +11,7 @@ from tests.harness.servers import cluster_of, running
 from tests.harness.tiers import require
 from trioetcd.client.blocking import connect
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def test_a_member_whose_peer_port_is_blocked_logs_the_cause_and_serves_again(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from tests.harness.servers import REPOSITORY, ServerError, cluster_of, lone_memb
 from tests.process.client import Refused, call, everything, put
 from tests.process.small_disk import filled, small_disk
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 MB = 1 << 20
 FLAGS = ["--snapshot-count=20", "--experimental-snapshot-catchup-entries=5", "--log-level=info"]

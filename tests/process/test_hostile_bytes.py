@@ -19,7 +19,7 @@ from tests.process.client import call, everything, put
 from trioetcd.peer.framing import encode_frame
 from trioetcd.raft.types import Entry, Message, MessageType
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 SECONDS = 1.5
 REQUESTS_MIN = 150

@@ -11,7 +11,6 @@ from tests.process.joining import AT_ONCE, joiner, members
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
 def test_a_member_that_cannot_start_is_not_added_to_the_cluster(tmp_path: Path) -> None:
     first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
     second = joiner(tmp_path, "m2", first)
@@ -22,7 +21,6 @@ def test_a_member_that_cannot_start_is_not_added_to_the_cluster(tmp_path: Path) 
         assert members(first) == {"m1": True}
 
 
-@pytest.mark.slow
 def test_the_join_command_restores_quorum_after_a_second_voter_is_added(tmp_path: Path) -> None:
     first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
     second = joiner(tmp_path, "m2", first)
@@ -36,7 +34,6 @@ def test_the_join_command_restores_quorum_after_a_second_voter_is_added(tmp_path
             second.stop()
 
 
-@pytest.mark.slow
 def test_join_ignores_the_discovery_settings_of_the_members_usual_command(tmp_path: Path) -> None:
     first = lone_member("trioetcd", tmp_path, extra=[AT_ONCE])
     second = joiner(tmp_path, "m2", first)

@@ -28,7 +28,7 @@ from trioetcd import __version__
 from trioetcd.config.sources import gather
 from trioetcd.tools.certificates.issuing import MEMBER_NAME
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 STATEFUL_SET = manifests()["StatefulSet trioetcd"]["spec"]
 SPEC = STATEFUL_SET["template"]["spec"]

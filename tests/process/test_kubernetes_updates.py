@@ -22,7 +22,7 @@ from tests.harness.kubernetes import KubeApiServer
 from tests.harness.servers import REPOSITORY, lone_member, running
 from tests.kubelet.manual import blocks
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 MANIFEST = REPOSITORY / "contrib" / "kubernetes" / "trioetcd.yaml"
 PODS = "/api/v1/namespaces/default/pods"

@@ -10,7 +10,7 @@ import pytest
 from tests.harness.servers import cluster_of, running
 from tests.process.client import call
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 WAIT_SECONDS = 60
 TIMED_OUT = {"msg": "campaigning for leadership", "reason": "no leader made contact within the election timeout"}

@@ -19,7 +19,7 @@ from trioetcd.storage.etcd_files.bolt_writer import BoltWriter
 from trioetcd.storage.etcd_files.raft_messages import StoredLease
 from trioetcd.storage.etcd_files.source import open_source
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 TTL = 3600
 
@@ -73,7 +73,6 @@ def test_etcd_gives_the_full_ttl_to_a_lease_that_had_a_checkpoint(tmp_path: Path
         assert remaining(etcd) >= TTL - 1 - (time.monotonic() - renewed_at)
 
 
-@pytest.mark.long(when=lambda way: way == "import")
 @pytest.mark.parametrize("way", ["import", "in place"])
 def test_a_checkpoint_that_etcd_never_cleared_is_dropped(tmp_path: Path, way: str) -> None:
     """etcd writes its first checkpoint after five minutes, so it gets this one from a snapshot."""

@@ -13,7 +13,7 @@ from tests.harness.tiers import Unavailable, require
 from tests.process.client import Refused, everything, put
 from tests.process.small_disk import filled, small_disk
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 _COUNT_WRITES = """
 import re, sys

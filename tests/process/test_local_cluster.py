@@ -39,8 +39,6 @@ def assert_restarts(message: str, endpoints: str) -> None:
             member.kill()
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGHUP])
 def test_the_cluster_command_serves_requests_and_stops_its_members_on_sigint_or_sighup(
     tmp_path: Path, stop: signal.Signals
@@ -101,7 +99,6 @@ def started(folder: Path, size: int) -> Iterator[str]:
             process.communicate(timeout=60)
 
 
-@pytest.mark.slow
 def test_the_logs_explain_why_members_are_not_ready(tmp_path: Path) -> None:
     with ExitStack() as reserved:
         first, second = configure(2, tmp_path, {}, reserved)
@@ -117,7 +114,6 @@ def test_the_logs_explain_why_members_are_not_ready(tmp_path: Path) -> None:
             client.put("a", "b")
 
 
-@pytest.mark.slow
 def test_a_cluster_that_requires_authentication_is_reported_as_ready(tmp_path: Path) -> None:
     with ExitStack() as reserved:
         (member,) = configure(1, tmp_path, {"bcrypt-cost": "4"}, reserved)
@@ -130,7 +126,6 @@ def test_a_cluster_that_requires_authentication_is_reported_as_ready(tmp_path: P
             client.put("a", "b")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("variable", ["ETCD_INITIAL_ROOT_PASSWORD_FILE", "ETCD_ROOT_PASSWORD_FILE"])
 def test_a_password_variable_is_honored_or_reported(tmp_path: Path, monkeypatch, variable: str) -> None:
     (file := tmp_path / "password").write_text("secret")
@@ -148,7 +143,6 @@ def test_a_password_variable_is_honored_or_reported(tmp_path: Path, monkeypatch,
     assert ("trioetcd auth enable" in Path(member.log).read_text()) == ("warning" in output)
 
 
-@pytest.mark.slow
 def test_a_member_that_cannot_start_does_not_delay_the_others(tmp_path: Path) -> None:
     with ExitStack() as reserved:
         first, *_ = configure(3, tmp_path, {}, reserved)
@@ -157,7 +151,6 @@ def test_a_member_that_cannot_start_does_not_delay_the_others(tmp_path: Path) ->
             assert "not ready" not in output
 
 
-@pytest.mark.slow
 def test_a_copied_or_moved_folder_uses_its_own_data(tmp_path: Path) -> None:
     original, copy, moved = (tmp_path / name for name in ("original", "copy", "moved"))
     with ExitStack() as reserved:
@@ -271,7 +264,6 @@ def test_a_folder_with_a_comma_is_refused(tmp_path: Path) -> None:
     assert not [*tmp_path.iterdir()]
 
 
-@pytest.mark.slow
 def test_a_cluster_started_in_a_checkout_runs_its_members_from_that_checkout(tmp_path: Path) -> None:
     shutil.copytree(REPOSITORY / "trioetcd", tmp_path / "trioetcd")
     with (tmp_path / "trioetcd/__init__.py").open("a") as file:

@@ -19,7 +19,7 @@ from tests.process.small_disk import small_disk
 from tests.third_party.etcdctl import released_etcdctl
 from trioetcd.embed.blocking import embed
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def test_raising_the_open_file_limit(tmp_path):

@@ -117,7 +117,6 @@ esac
 IMPATIENT = '#!/bin/sh\necho >> polls; [ "$(wc -l < polls)" -lt 3 ]\n'
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pods", "broken", "evicted", "is_finished"),
     [

@@ -16,7 +16,7 @@ from tests.kubelet.manual import blocks
 from tests.process.client import everything, put
 from tests.process.container_files import image_variables
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 _MOUNT = """set -e
 mount -t tmpfs tmpfs /var/lib

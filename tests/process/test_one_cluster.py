@@ -13,7 +13,7 @@ from tests.process.progress import wait_until
 from tests.process.snapshots import save
 from tests.process.switching import run
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def restore_with_etcdutl(server, snapshot):

@@ -19,7 +19,7 @@ from tests.net.tls.handshakes import client_context, revocation_list
 from tests.net.tls.kinds import issue
 from trioetcd.cli import main
 
-pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 
 def until(condition, what):

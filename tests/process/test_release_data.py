@@ -6,7 +6,7 @@ import pytest
 
 from tests.compatibility.frozen.archive import HOLDERS, thaw
 from tests.compatibility.frozen.members import LAGGING_FLAGS, contents, directory_flags, portable
-from tests.harness.releases import PREVIOUS, releases_since
+from tests.harness.releases import releases_since
 from tests.harness.servers import lone_member, running, trioetcd_command
 from tests.memory.filling import under
 from tests.process.client import call, everything, put
@@ -18,7 +18,7 @@ from trioetcd.storage.engine import LevelEngine
 from trioetcd.storage.engine.leveldb_files import CURRENT, TALLIED
 from trioetcd.storage.large_deletions import read_mark
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def assert_snapshot_restores(folder, expected):
@@ -28,8 +28,8 @@ def assert_snapshot_restores(folder, expected):
         assert contents(restored) == expected["contents"]
 
 
-@pytest.mark.long(when=lambda release: release not in {"0.1.0", "2.0.0"})
 @pytest.mark.parametrize("release", HOLDERS["member"])
+@pytest.mark.always
 def test_a_killed_member_and_its_snapshot_keep_all_data_in_an_upgrade(tmp_path, release):
     expected = thaw(release, "member", tmp_path).expected
     (server,) = portable(tmp_path, extra=["--snapshot-count=20"])
@@ -41,7 +41,6 @@ def test_a_killed_member_and_its_snapshot_keep_all_data_in_an_upgrade(tmp_path, 
     assert_snapshot_restores(tmp_path, expected)
 
 
-@pytest.mark.long(when=lambda release: release not in {"0.1.0", PREVIOUS})
 @pytest.mark.parametrize("release", HOLDERS["cluster"])
 def test_a_stopped_cluster_of_any_release_is_upgraded_at_once(tmp_path, release):
     """One member lags, and catches up from the segments that the earlier release wrote."""
@@ -62,7 +61,6 @@ def test_a_stopped_cluster_of_any_release_is_upgraded_at_once(tmp_path, release)
     assert_snapshot_restores(tmp_path, expected)
 
 
-@pytest.mark.long(when=lambda release: release != "1.1.0")
 @pytest.mark.parametrize("release", HOLDERS["v2_directory"])
 def test_a_renewed_v2_directory_survives_an_upgrade(tmp_path, release):
     renewed, offset = thaw(release, "v2_directory", tmp_path)
@@ -73,7 +71,6 @@ def test_a_renewed_v2_directory_survives_an_upgrade(tmp_path, release):
         assert v2_directory(server)["expiration"] > renewed["expiration"]
 
 
-@pytest.mark.long(when=lambda release: release != "2.0.0")
 @pytest.mark.parametrize("release", HOLDERS["partial_deletion"])
 def test_a_deletion_that_was_killed_between_its_parts_is_completed(tmp_path, release):
     expected = thaw(release, "partial_deletion", tmp_path / "started").expected
@@ -89,6 +86,7 @@ def test_a_deletion_that_was_killed_between_its_parts_is_completed(tmp_path, rel
 
 
 @pytest.mark.parametrize("release", HOLDERS["pending_restore"])
+@pytest.mark.always
 def test_a_pending_restore_is_completed_once(tmp_path, release):
     thaw(release, "pending_restore", tmp_path)
     (server,) = portable(tmp_path)

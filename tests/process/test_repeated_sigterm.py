@@ -10,7 +10,7 @@ from tests.harness.calls import wait_for
 from tests.harness.servers import free_ports
 from trioetcd.testing.server import MemoryServer
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 SECONDS_MAX = 60
 PROGRAM = """
@@ -24,7 +24,6 @@ main()
 SERVE = "serve --listen-client-urls=http://{0} --advertise-client-urls=http://{0} --listen-peer-urls=http://{1}"
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize(
     ("line", "ready", "code"),
     [

@@ -12,7 +12,7 @@ from tests.harness.servers import REPOSITORY, START_SECONDS_MAX, http_connection
 from tests.process.client import b64, call
 from trioetcd.client import blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def test_a_member_serves_its_rare_requests_after_its_package_is_gone(tmp_path: Path) -> None:

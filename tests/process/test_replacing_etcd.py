@@ -58,7 +58,6 @@ def files(directory: Path) -> dict[Path, tuple[int, int]]:
     return {path: (status.st_size, status.st_mtime_ns) for path, status in found.items()}
 
 
-@pytest.mark.slow
 @each_etcd
 def test_etcd_fails_to_start_on_a_trioetcd_data_dir_and_leaves_it_unchanged(kind: str, tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path)
@@ -69,7 +68,6 @@ def test_etcd_fails_to_start_on_a_trioetcd_data_dir_and_leaves_it_unchanged(kind
     assert files(member.data_dir) == before
 
 
-@pytest.mark.slow
 def test_a_wal_truncated_by_etcd_is_recovered_by_the_command_that_the_startup_error_suggests(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path / "with space")
     with running(member):
@@ -96,7 +94,6 @@ def keys_as_root(server: Server) -> list[m.KeyValue]:
         return client.get("", prefix=True).kvs
 
 
-@pytest.mark.slow
 def test_import_keeps_a_key_whose_lease_was_granted_without_an_auth_token(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
@@ -112,7 +109,6 @@ def test_import_keeps_a_key_whose_lease_was_granted_without_an_auth_token(tmp_pa
         assert [(kv.key, kv.lease) for kv in keys_as_root(member)] == [(b"leased", 7)]
 
 
-@pytest.mark.slow
 def test_import_rejects_wal_entries_whose_effect_depends_on_the_etcd_patch_version(tmp_path: Path) -> None:
     etcd, member = lone_member("etcd", tmp_path / "etcd", extra=WAL_ONLY), lone_member("trioetcd", tmp_path)
     with running(etcd):
@@ -129,7 +125,6 @@ def test_import_rejects_wal_entries_whose_effect_depends_on_the_etcd_patch_versi
         assert keys_as_root(member) == expected != []
 
 
-@pytest.mark.slow
 def test_import_and_export_use_the_most_up_to_date_of_several_data_dirs(tmp_path: Path) -> None:
     old, new = cluster_of("etcd", tmp_path / "old", count=3), lone_member("trioetcd", tmp_path)
     with running(*old):
@@ -183,8 +178,6 @@ def identity(server: Server) -> tuple[object, ...]:
     return listed["header"]["cluster_id"], listed["header"]["member_id"], listed["members"]
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @each_etcd
 def test_a_single_member_data_dir_is_converted_and_etcd_can_run_on_the_saved_original(
     kind: str, tmp_path: Path
@@ -206,9 +199,7 @@ def test_a_single_member_data_dir_is_converted_and_etcd_can_run_on_the_saved_ori
         assert (everything(etcd), identity(etcd)) == before
 
 
-@pytest.mark.long(ci_cases=1)
 @each_etcd
-@pytest.mark.slow
 def test_data_dirs_restored_by_etcdutl_are_converted_at_startup(kind: str, tmp_path: Path) -> None:
     source = lone_member(kind, tmp_path / "source")
     with running(source):
@@ -223,9 +214,7 @@ def test_data_dirs_restored_by_etcdutl_are_converted_at_startup(kind: str, tmp_p
         assert set(everything(members[2])[1]) == {"a", "m1", "m2", "m3"}
 
 
-@pytest.mark.long(ci_cases=1)
 @each_etcd
-@pytest.mark.slow
 def test_converting_a_data_dir_from_a_multi_member_cluster_requires_force_new_cluster(
     kind: str, tmp_path: Path
 ) -> None:
@@ -244,7 +233,6 @@ def test_converting_a_data_dir_from_a_multi_member_cluster_requires_force_new_cl
         assert put(member, "b", "1") == 1_000_000_003  # the other member may have had more writes
 
 
-@pytest.mark.slow
 @each_etcd
 def test_data_dir_conversion_is_aborted_if_etcd_starts_concurrently(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -306,7 +294,6 @@ def assert_converted(config: MemberConfig) -> None:
 
 
 @pytest.mark.parametrize("separate_wal", [False, True])
-@pytest.mark.slow
 def test_data_dir_conversion_recovers_from_a_crash_at_any_step(
     killed_etcd: Path, tmp_path: Path, separate_wal: bool
 ) -> None:

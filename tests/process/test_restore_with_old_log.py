@@ -8,12 +8,12 @@ import pytest
 
 from tests.compatibility.frozen.archive import HOLDERS, thaw
 from tests.compatibility.frozen.members import portable
-from tests.harness.releases import PREVIOUS, releases_since
+from tests.harness.releases import releases_since
 from tests.harness.servers import Server, lone_member, running, trioetcd_command
 from tests.process.stored_data import save_and_delete
 from trioetcd.client import blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 KINDS = ("restored", "restored_over_old_log", "forced", "converted", "resynced")
 
@@ -43,7 +43,6 @@ def assert_serves(member: Server) -> int:
     return found.header.revision
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("was_restored_before", [False, True])
 def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(
     tmp_path: Path, was_restored_before: bool
@@ -68,7 +67,6 @@ def test_a_forgotten_wal_directory_is_refused_until_the_restore_is_repeated(
     assert_serves(member)
 
 
-@pytest.mark.long(when=lambda kind, release: (kind, release) != ("restored", PREVIOUS))
 @pytest.mark.parametrize(("kind", "release"), [(kind, release) for kind in KINDS for release in HOLDERS[kind]])
 def test_a_directory_of_an_earlier_release_starts(tmp_path: Path, kind: str, release: str) -> None:
     thaw(release, kind, tmp_path)

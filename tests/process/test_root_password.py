@@ -12,7 +12,7 @@ from tests.setups.launcher import eventually
 from trioetcd.client import EtcdError, blocking
 from trioetcd.config.image import IN_IMAGE
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 SECRET = "marker5ecret"
 

@@ -15,7 +15,7 @@ from trioetcd.api import messages as m
 from trioetcd.client import Compacted, PermissionDenied, blocking, put_op
 from trioetcd.client.errors import NoSpace
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 GAP = 1_000_000_000
 QUOTA = "--quota-backend-bytes=2000000"

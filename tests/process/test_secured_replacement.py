@@ -9,7 +9,7 @@ import pytest
 
 from tests.manual.page import Page
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 OLD_PEER, NEW_PEER = "https://127.0.0.1:22380", "https://127.0.0.1:32380"
 FILES = "--cacert certs/ca.pem --cert certs/root.pem --key certs/root.key"
@@ -56,7 +56,6 @@ def voters(page: Page, client: str = AS_ROOT) -> list[str]:
     )
 
 
-@pytest.mark.long(when=lambda form: form == "variables")
 @pytest.mark.parametrize("form", ["command", "variables"])
 def test_what_member_replace_prints_starts_the_new_member_without_a_user(page: Page, form: str) -> None:
     page.run(page.here(f"{AS_ROOT} auth enable"))

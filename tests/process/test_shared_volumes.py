@@ -12,7 +12,7 @@ from tests.harness.namespaces import as_user
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import everything, put
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 UID, GID = 65532, 2000
 MOUNT_POINT = "/var/lib/trioetcd"

@@ -9,7 +9,7 @@ from tests.harness.servers import lone_member, running
 from tests.process.client import everything, put
 from tests.process.operating import add_flags
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
 _ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="a process without the lock is found through /proc")
 _WITHOUT_THE_LOCK = """

@@ -44,7 +44,6 @@ def read_until_it_ends(server: Server) -> int:
     return server.process.wait(EXIT_SECONDS_MAX)
 
 
-@pytest.mark.slow
 def test_a_truncated_sstable_is_reported_at_exit_and_at_the_next_start(server: Server) -> None:
     try:
         server.spawn()
@@ -61,7 +60,6 @@ def test_a_truncated_sstable_is_reported_at_exit_and_at_the_next_start(server: S
         server.stop()
 
 
-@pytest.mark.slow
 def test_hash_kv_detects_a_truncated_sstable_without_triggering_sigbus(server: Server) -> None:
     try:
         server.spawn()

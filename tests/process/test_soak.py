@@ -7,8 +7,6 @@ from tests.process import soak
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
-@pytest.mark.long  # the release check `soak` runs more of this
 def test_three_members_match_the_reference_model_throughout_a_soak_run(tmp_path):
     done = soak.run(tmp_path, seconds=3, seed=1, cores=2, checks=1)
     assert all(done[step] for step in ("put", "delete", "compact", "defragment", "read_slowly", "restart"))

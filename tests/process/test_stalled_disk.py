@@ -9,7 +9,7 @@ from tests.harness.servers import ServerError, cluster_of, http_connection, runn
 from tests.harness.tiers import require
 from tests.process.stalls import stalled
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 KEY = {"key": "aw=="}
 

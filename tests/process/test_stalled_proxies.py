@@ -17,7 +17,7 @@ from tests.harness.tiers import require
 from tests.process.balancers import NGINX, SECONDS_MAX, listening
 from trioetcd.client import EtcdError, blocking
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
 def nginx(folder, port, servers):
@@ -128,7 +128,6 @@ def test_mirrors_are_stale_while_the_only_member_is_frozen_and_follow_it_across_
         wait_all(followers, partial(Follower.has, value=b"restarted"), "the write after the restart")
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("proxy", [nginx, traefik])
 def test_watches_and_mirrors_leave_a_frozen_member_that_the_proxy_still_chooses(tmp_path, proxy):
     servers = cluster_of("trioetcd", tmp_path, count=3)

@@ -69,7 +69,6 @@ def started(server: Server) -> Iterator[Server]:
 # ---- stopping
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_sigterm_or_sigint_stops_the_member_gracefully(server: Server, number: signal.Signals) -> None:
     with started(server):
@@ -82,7 +81,6 @@ def test_sigterm_or_sigint_stops_the_member_gracefully(server: Server, number: s
     assert "Traceback" not in log
 
 
-@pytest.mark.slow
 def test_sigterm_stops_the_member_while_clients_are_connected(server: Server) -> None:
     with started(server), contextlib.closing(open_watch(server, 1)):
         assert server.process is not None
@@ -90,7 +88,6 @@ def test_sigterm_stops_the_member_while_clients_are_connected(server: Server) ->
         assert server.process.wait(EXIT_SECONDS_MAX) == 0
 
 
-@pytest.mark.slow
 def test_a_second_sigterm_aborts_the_graceful_shutdown(server: Server) -> None:
     """A graceful shutdown gives requests in flight five seconds. Here, one is waiting for a lock."""
     with started(server):
@@ -122,7 +119,6 @@ def wait_for(condition: Callable[[], bool], seconds_max: float = 60.0) -> None:
 # ---- restarting
 
 
-@pytest.mark.slow
 def test_data_survives_a_restart(filled: Server) -> None:
     with started(filled):
         revision, kvs = everything(filled)
@@ -132,7 +128,6 @@ def test_data_survives_a_restart(filled: Server) -> None:
     assert "already initialized as member before" in filled.log_path.read_text()
 
 
-@pytest.mark.slow
 def test_initial_cluster_flags_are_ignored_after_the_first_start(filled: Server) -> None:
     filled.command = [
         *filled.command,
@@ -143,7 +138,6 @@ def test_initial_cluster_flags_are_ignored_after_the_first_start(filled: Server)
         assert len(everything(filled)[1]) == FILL
 
 
-@pytest.mark.slow
 def test_data_survives_sigkill(server: Server) -> None:
     with started(server):
         for number in range(FILL):
@@ -161,19 +155,16 @@ def last_segment(server: Server) -> Path:
     return max((server.data_dir / "member" / "wal").glob("*.wal"))
 
 
-@pytest.mark.slow
 def test_startup_fails_if_the_client_port_is_in_use(server: Server) -> None:
     with socket.create_server(("127.0.0.1", server.client_port)):
         assert_refused(server, str(server.client_port))
 
 
-@pytest.mark.slow
 def test_startup_fails_if_the_peer_port_is_in_use(server: Server) -> None:
     with socket.create_server(("127.0.0.1", server.peer_port)):
         assert_refused(server, str(server.peer_port))
 
 
-@pytest.mark.slow
 def test_startup_fails_if_the_data_directory_is_in_use(server: Server, tmp_path: Path) -> None:
     with started(server):
         second = lone_member("trioetcd", tmp_path / "second")
@@ -185,19 +176,16 @@ def test_startup_fails_if_the_data_directory_is_in_use(server: Server, tmp_path:
         assert healthy(server.address)
 
 
-@pytest.mark.slow
 def test_startup_fails_if_the_data_directory_cannot_be_created(server: Server) -> None:
     server.data_dir.write_text("a file is in the way")
     assert_refused(server, f"{server.data_dir} cannot be used", "File exists", "choose a --data-dir")
 
 
-@pytest.mark.slow
 def test_startup_fails_with_contradictory_flags(server: Server) -> None:
     server.command = [*server.command, "--heartbeat-interval=500", "--election-timeout=1000"]
     assert_refused(server, "election-timeout")
 
 
-@pytest.mark.slow
 def test_startup_fails_if_the_member_name_is_not_in_the_initial_cluster(server: Server) -> None:
     server.command = [*server.command, "--name=somebody"]
     assert_refused(server, "somebody")
@@ -213,15 +201,12 @@ def damage(path: Path, share: float) -> None:
 
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.6])
-@pytest.mark.slow
-@pytest.mark.long(when=lambda share: share != 0.3)
 def test_startup_fails_with_a_corrupt_wal(filled: Server, share: float) -> None:
     segment = last_segment(filled)
     damage(segment, share)
     assert_refused(filled, str(segment.name))
 
 
-@pytest.mark.slow
 def test_startup_fails_with_a_missing_wal(filled: Server) -> None:
     shutil.rmtree(filled.data_dir / "member" / "wal")
     assert_refused(filled, str(filled.data_dir))
@@ -240,7 +225,6 @@ def engine_files(server: Server) -> list[Path]:
     )
 
 
-@pytest.mark.slow
 def test_database_corruption_never_causes_silent_data_loss(filled: Server) -> None:
     """The WAL can no longer replay what is in the database, so corruption must not look like an older state."""
     files = engine_files(filled)
@@ -250,9 +234,7 @@ def test_database_corruption_never_causes_silent_data_loss(filled: Server) -> No
     check_not_as_if_empty(filled)
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST"])
-@pytest.mark.slow
 def test_a_member_with_a_missing_database_file_recovers_all_data_or_refuses_to_start(filled: Server, name: str) -> None:
     member = filled.data_dir / "member"
     for path in [path for path in member.rglob(f"{name}*") if path.is_file()]:
@@ -276,7 +258,6 @@ def check_not_as_if_empty(server: Server) -> None:
         server.stop()
 
 
-@pytest.mark.slow
 def test_the_startup_log_identifies_the_member_and_contains_the_same_ready_message_as_etcd(server: Server) -> None:
     """etcd's operators look for these lines in the startup log."""
     with started(server), contextlib.suppress(Refused):

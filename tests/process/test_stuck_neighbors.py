@@ -13,7 +13,7 @@ from tests.harness.servers import free_ports, http_connection, lone_member, runn
 from tests.process.client import put
 from trioetcd.peer.server import CONNECTIONS_MAX
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
 GOAWAY = b"\0\0\x08\x07\0\0\0\0\0" + bytes(8)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.guest import booted
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(1200)]  # emulation is about 20 times slower
+pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]  # emulation is about 20 times slower
 
 AS_USER = "setpriv --reuid=trioetcd --regid=trioetcd --clear-groups"
 SERVE = f"{AS_USER} trioetcd serve --data-dir /tmp/data"
@@ -50,7 +50,6 @@ def locked_kilobytes(status):
     return int(re.search(r"VmLck:\s+(\d+)", status)[1])
 
 
-@pytest.mark.long  # boots an emulated machine
 def test_raising_the_limit_on_locked_memory_in_a_shell(guest):
     message = guest.run(f"{SERVE} --memory-mlock", fails=True)
     (command,) = set(re.findall(r"`(ulimit .*?)` as root", message))  # it is logged, and printed
@@ -58,13 +57,11 @@ def test_raising_the_limit_on_locked_memory_in_a_shell(guest):
     assert locked_kilobytes(guest.run(serving(f"{command}; {SERVE} --memory-mlock", "cat /proc/$!/status"))) > 20_000
 
 
-@pytest.mark.long  # boots an emulated machine
 def test_raising_the_limit_on_open_files_in_a_shell(guest):
     (command,) = re.findall(r"`(ulimit .*?)` as root", guest.run(f"ulimit -n 100; {SERVE}", fails=True))
     guest.run(serving(f"ulimit -n 100; {command}; {SERVE}", GET))
 
 
-@pytest.mark.long  # boots an emulated machine
 def test_raising_both_limits_in_the_unit(guest):
     configure(guest, "LimitNOFILE=100", "Environment=ETCD_MEMORY_MLOCK=true")
     guest.run("systemctl start trioetcd", fails=True)
@@ -89,7 +86,6 @@ for _ in range(1000):
 """
 
 
-@pytest.mark.long  # boots an emulated machine
 def test_raising_the_kernels_limit_on_open_files(guest):
     configure(guest, "Environment=ETCD_SNAPSHOT_COUNT=20")
     limit = guest.run("cat /proc/sys/fs/file-max").strip()
@@ -107,7 +103,6 @@ def test_raising_the_kernels_limit_on_open_files(guest):
         guest.run(f"echo {limit} > /proc/sys/fs/file-max")
 
 
-@pytest.mark.long  # boots an emulated machine
 def test_setting_a_clock_that_is_earlier_than_a_certificate(guest):
     guest.run("cd /run; trioetcd cert ca; trioetcd cert member localhost; chown -R trioetcd certs")
     url = "https://127.0.0.1:2379"
@@ -122,7 +117,6 @@ def test_setting_a_clock_that_is_earlier_than_a_certificate(guest):
     assert guest.run(f"date --set '+7 days'; {put}").endswith("OK\n")
 
 
-@pytest.mark.long  # boots an emulated machine
 def test_setting_the_clock_of_a_running_backup(guest):
     verify = "trioetcd backup verify /tmp/backup --max-age 1h"
     # A running backup would take most of the emulated CPU from `verify`.

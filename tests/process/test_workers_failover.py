@@ -19,7 +19,7 @@ from tests.harness.servers import Server, cluster_of, running
 from trioetcd.api import messages as m
 from trioetcd.client import Client, connect
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 SLOTS = "app/slots"
 TTL = 5

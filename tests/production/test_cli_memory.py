@@ -63,7 +63,6 @@ def test_a_stated_limit_can_only_lower_the_limit(tmp_path, meminfo, stated_mib, 
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_member_takes_its_quota_from_the_stated_limit(tmp_path):
     member = lone_member("trioetcd", tmp_path, extra=[f"--memory-limit-bytes={256 << 20}"])
     with running(member):

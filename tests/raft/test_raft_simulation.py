@@ -47,8 +47,6 @@ KINDS = (
 )
 
 
-@pytest.mark.slow
-@pytest.mark.long  # the release check `raft` runs more of this
 @pytest.mark.timeout(600)
 def test_all_invariants_hold_in_every_run() -> None:
     summary = run_seeds(0, SEEDS, jobs=os.cpu_count() or 1)
@@ -71,8 +69,6 @@ def search(copy: Path, *, first_seed: int = 0) -> tuple[int, str] | None:
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda bug: not bug.name.startswith("core-forget"))
 def test_the_simulation_detects_each_planted_bug(bug: Bug, copy: Path) -> None:
     with planted(bug, copy):
         found = search(copy)
@@ -94,7 +90,6 @@ def test_a_seed_runs_with_and_without_pre_vote() -> None:
     assert outcomes[0].fingerprint != outcomes[1].fingerprint
 
 
-@pytest.mark.slow
 def test_a_failing_seed_reproduces_the_same_violation(copy: Path) -> None:
     with planted(BUG_NAMED["core-skip-log-matching"], copy):
         first = search(copy)
@@ -103,7 +98,6 @@ def test_a_failing_seed_reproduces_the_same_violation(copy: Path) -> None:
         assert len({_simulate(f"--seed={first[0]}", root=copy, status=1) for _ in range(2)}) == 1
 
 
-@pytest.mark.slow
 def test_the_same_seed_produces_an_identical_run_in_another_process() -> None:
     """Runs must not depend on set order or string hashes, which differ between processes."""
     outputs = {_simulate("--seed", "11", hash_seed=hash_seed) for hash_seed in ("1", "2")}
@@ -113,7 +107,6 @@ def test_the_same_seed_produces_an_identical_run_in_another_process() -> None:
         assert f"{outcome.name}: {outcome.steps} steps, fingerprint {outcome.fingerprint & (2**64 - 1):016x}" in output
 
 
-@pytest.mark.slow
 def test_the_simulator_cli_reports_a_failure_and_how_to_reproduce_it(copy: Path) -> None:
     with planted(BUG_NAMED["core-forget-vote"], copy):
         output = _simulate("--seeds", "3", "--jobs", "1", root=copy, status=1)

@@ -28,7 +28,6 @@ PROGRAMS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.rpartition(" ")[2])
 def test_entry_points_do_not_import_rarely_needed_modules_at_startup(program: str) -> None:
     command = [sys.executable, "-c", f"{program}; import sys; print(*sys.modules)"]

@@ -7,15 +7,13 @@ import pytest
 
 from tests.buffers.rows import MEMBER_PACKAGES
 from tests.harness.servers import REPOSITORY
-from tests.release_plan import CONTAINER_FILES
-from tests.simulation.line_coverage import PACKAGES
+from tests.release import CONTAINER_FILES
 from tests.simulation.mutants import AREAS
 
 SOURCE = REPOSITORY / "trioetcd"
 TOOLS = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["tool"]
 GLOBS = {
     "container files": CONTAINER_FILES,
-    "line coverage": [f"{package}/*.py" for package in PACKAGES],
     "packages with buffers": [f"trioetcd/{package}/*.py" for package in MEMBER_PACKAGES],
     "lint exceptions": [f"{one}/*" if one.endswith("**") else one for one in TOOLS["ruff"]["lint"]["per-file-ignores"]],
 }

@@ -160,7 +160,6 @@ async def check(setup: str, name: str, client: Client) -> None:
         await run(name, client)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("setup", SETUPS)
 def test_operations(workshop: Workshop, setup: str) -> None:
     async def check_all(cluster: Cluster) -> None:

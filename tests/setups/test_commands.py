@@ -82,15 +82,12 @@ def shared(request: pytest.FixtureRequest, workshop: Workshop) -> Iterator[tuple
         yield request.param, cluster
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda shared: shared not in {"certificate-user", "not-root"})
 @pytest.mark.parametrize("name", [name for name, row in ROWS.items() if not row.needs_no_cluster])
 def test_row(shared: tuple[str, Cluster], name: str) -> None:
     setup, cluster = shared
     run(ROWS[name], cluster, REFUSALS.get(setup, {}))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, row in ROWS.items() if row.needs_no_cluster])
 def test_row_that_no_setup_affects(workshop: Workshop, name: str) -> None:
     with workshop.cluster(Setup()) as cluster:

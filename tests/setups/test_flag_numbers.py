@@ -79,7 +79,6 @@ def registry(workshop: Workshop) -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("column", range(4), ids=INTEGERS)
 def test_refused_values_are_named_and_create_nothing(registry: Cluster, column: int) -> None:
     member = registry.new_member(f"refused-{column}")
@@ -94,7 +93,6 @@ def test_refused_values_are_named_and_create_nothing(registry: Cluster, column: 
         assert not (member.data_dir / "member" / "wal").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("column", range(4), ids=INTEGERS)
 def test_a_member_works_with_all_accepted_values(registry: Cluster, column: int) -> None:
     member = registry.new_member(f"accepted-{column}")

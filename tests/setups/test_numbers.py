@@ -83,7 +83,6 @@ def test_every_numeric_parameter_has_a_row() -> None:
     ] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "number"), [(name, number) for name in COMMANDS for number in COMMANDS[name].numbers])
 def test_number(things: Things, name: str, number: str) -> None:
     command, cluster = COMMANDS[name], things.cluster

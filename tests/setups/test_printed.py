@@ -31,8 +31,6 @@ def remove_added_members(cluster: Cluster) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
-@pytest.mark.long(when=lambda shared: shared not in {"certificate-user", "not-root"})
 @pytest.mark.parametrize(
     ("shared", "name"),
     [(setup, name) for setup in SETUPS for name, row in ROWS.items() if row.applies(SETUPS[setup])],
@@ -51,7 +49,6 @@ def test_row(shared: Cluster, name: str) -> None:
     assert pasted >= {command for _, command, test in PLACES if test == name}
 
 
-@pytest.mark.slow
 def test_every_printed_command_is_run_by_a_test() -> None:
     found, listed = printed_commands(), Counter(f"{file}: {command}" for file, command, _ in PLACES)
     new, gone = [*found - listed], [*listed - found]

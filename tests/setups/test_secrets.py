@@ -23,7 +23,7 @@ from tests.setups.ports import new_port
 from trioetcd.api import messages as m
 from trioetcd.client import EtcdError, Tls, blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 MARKER = "marker5ecret"
 _TLS_HANDSHAKE = b"\x16\x03"

@@ -20,7 +20,6 @@ from trioetcd.log import Logger, LogSink, make_logger
 from trioetcd.raft import RaftInvariantError
 
 _CPU_SECONDS_MAX = 30  # per seed; virtual time stands still in a busy loop
-_TRACING_SLOWDOWN = 4  # measuring coverage makes a seed up to this many times as expensive
 
 
 class _Stdout(LogSink):
@@ -30,12 +29,8 @@ class _Stdout(LogSink):
     debug = info = warning = error = critical = msg
 
 
-def _cpu_seconds_max() -> int:
-    return _CPU_SECONDS_MAX * (_TRACING_SLOWDOWN if sys.gettrace() else 1)
-
-
 def attempt(world: World, log: Logger | None = None) -> Report | BaseException:
-    signal.setitimer(signal.ITIMER_VIRTUAL, _cpu_seconds_max())
+    signal.setitimer(signal.ITIMER_VIRTUAL, _CPU_SECONDS_MAX)
     try:
         return run_world(world, log=log)
     except Exception as error:  # noqa: BLE001 # the caller reports it
@@ -54,7 +49,7 @@ def _causes(error: BaseException) -> list[BaseException]:
 
 
 def _interrupt(*_: object) -> None:
-    raise AssertionError(f"busy loop: the seed used {_cpu_seconds_max()} CPU-seconds")
+    raise AssertionError(f"busy loop: the seed used {_CPU_SECONDS_MAX} CPU-seconds")
 
 
 def symptom(error: BaseException) -> str:

@@ -1,7 +1,5 @@
 """Restores and forced starts that lose writes, beside a backup, a standby, compactions and clients with caches.
 
-    python -m tests lost-writes --seed 100 --count 20
-
 A restore may go back to any earlier snapshot, and some members may have lost their disks before it.
 The test records the keys at every revision that the cluster still has, and checks four rules:
 
@@ -12,7 +10,6 @@ The test records the keys at every revision that the cluster still has, and chec
 """
 
 import re
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable
@@ -26,7 +23,6 @@ import pytest
 import trio
 
 from tests.harness.mistakes import configure, copy_disk, kill_all, listing, restore_over, save_snapshot, set_disk
-from tests.harness.seeds import run_seeds
 from tests.tools.backup.backups import Backups, hash_of
 from tests.tools.standby.rig import Pair, machine_of, open_pair, start_again
 from trioetcd.api import messages as m
@@ -298,7 +294,3 @@ def run_seed(seed: int) -> Counter[str]:
         patch.setattr("trioetcd.tools.backup.job._RESTART_SECONDS", 2)
         simulate(run, Path(folder), patch, seed=seed)
     return reached
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

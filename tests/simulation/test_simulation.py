@@ -24,9 +24,8 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow(unless={"seed": 2})
 @pytest.mark.parametrize("seed", range(2, 10, 2))
+@pytest.mark.always
 def test_a_simulated_cluster_violates_no_invariant(seed):
     world = draw_world(seed)
     report = run_world(replace(world, settings=world.settings | {"quota_backend_bytes": 0}))
@@ -34,9 +33,8 @@ def test_a_simulated_cluster_violates_no_invariant(seed):
     assert report.states["put served inline"] > report.states["put served by a task"]
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", [1, 3])
+@pytest.mark.always
 def test_a_storm_violates_no_invariant(seed):
     world = draw_world(seed)
     report = run_world(world)
@@ -44,13 +42,11 @@ def test_a_storm_violates_no_invariant(seed):
     assert all(report.states[state] for state in ("crash image", "new leader", "put served inline"))
 
 
-@pytest.mark.slow
 def test_a_run_that_focuses_on_the_archive_serves_entries_from_the_wal():
     """Whether a follower falls behind depends on the seed, and on the size of its cluster."""
     assert any(run_world(draw_world(seed, "archive")).states["entries from the WAL"] for seed in range(10))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leader_seconds", [0, 3.3])
 def test_wal_segments_are_released_after_abandoned_transfers(leader_seconds):
     """Whether the follower needs a snapshot depends on the seed."""
@@ -61,15 +57,12 @@ def test_wal_segments_are_released_after_abandoned_transfers(leader_seconds):
     assert any(report.states["transfer abandoned"] for report in reports)
 
 
-@pytest.mark.slow
 def test_a_run_that_focuses_on_latency_has_one_fault_and_bounds_its_requests():
     report = run_world(draw_world(1, "latency"))
     assert report.faults == {"flood": 1}
     assert report.requests["with a latency bound"]
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda task: task != "RaftDriver.run")
 @pytest.mark.parametrize("task", DISK_TASKS)
 def test_disk_errors_reach_each_task_that_uses_the_disk(monkeypatch, task):
     """The task must use the disk while the fault lasts, which depends on the seed."""
@@ -101,8 +94,6 @@ class Steps(trio.abc.Instrument):
         self.taken.append((trio.current_time(), task.name))
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 14)
 @pytest.mark.parametrize("seed", [14, 15])
 def test_the_same_seed_produces_an_identical_run(seed):
     world, first, second = replace(draw_world(seed), size=3, has_auth=True, has_proxy=not seed % 2), Steps(), Steps()
@@ -111,7 +102,6 @@ def test_the_same_seed_produces_an_identical_run(seed):
         assert one == other
 
 
-@pytest.mark.slow
 def test_a_failing_schedule_shrinks_to_the_fault_that_causes_the_failure(monkeypatch):
     async def fail(_):
         raise AssertionError("the planted bug")
@@ -146,8 +136,8 @@ def test_each_overridden_constant_exists_and_differs_from_its_override_values(na
     assert resolve_name(name) not in (LIMITS | STORM_LIMITS)[name]
 
 
-@pytest.mark.slow(quick_cases=12)
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+@pytest.mark.always
 def test_each_planted_bug_still_patches_the_current_source_and_compiles(bug):
     for path, source in map(mutate, bug.edits):
         assert compile(source, path, "exec")

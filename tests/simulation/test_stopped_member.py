@@ -11,15 +11,12 @@ async def _do_nothing(*_):
     """Replaces a method."""
 
 
-@pytest.mark.slow
 def test_leases_expire_neither_early_nor_late():
     reached = run_seed(1)
     assert reached["lease that outlived a run"]
     assert reached["lease that expired between runs"]
 
 
-@pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "bug", "symptom"),
     [

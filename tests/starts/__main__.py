@@ -3,8 +3,7 @@
 It fails on a violation that IDENTITY.md does not list. Review other changes of the table in its diff.
 Run it for each commit that changes the behavior of an identity rule.
 
-A sample runs in one process and leaves the table unchanged. It first runs one case for each outcome of each suite, and
-then others for `--sample-seconds`. It tries the previous release where a cell differs.
+A sample runs in one process and leaves the table unchanged. It tries the previous release where a cell differs.
 
 Each of about 8,200 cases runs in one order of tasks, which any change to the server can alter. The table therefore
 omits the most common race: whether a member that loses at the last restart waits or stops. A few cells still depend on
@@ -29,13 +28,13 @@ from multiprocessing import get_context
 import structlog
 
 from tests.harness.releases import PREVIOUS, RELEASES
-from tests.harness.samples import DIFFERS, add_sample_options, cpu_seconds, sampled
+from tests.harness.samples import add_sample_options, sampled
 from tests.starts.cases import SUITES, Case, cases_of
 from tests.starts.limits import cases_to_compare, is_better, is_listed, is_shared_race, is_worse
 from tests.starts.promise import VIOLATIONS, cell_of, verdicts_in
 from tests.starts.root_password import protected, wiped_cases
 from tests.starts.scenario import ORDERS, run_case
-from tests.starts.table import one_case_per_outcome, read_table, record
+from tests.starts.table import read_table, record
 
 CASE_SECONDS_MAX = 30
 """The first case of a suite also builds its past, and may import an earlier release."""
@@ -85,21 +84,14 @@ def enumerate_all(pool, suites, every):
     return failures
 
 
-def subset_and_sample(cells, arguments):
-    yield from (subset := one_case_per_outcome(cells, arguments.sample_seed))
-    print(f"Ran one case for each of {len(subset)} outcomes", flush=True)
-    chosen, spent = set(subset), cpu_seconds()
-    yield from sampled([case for case in cells if case not in chosen], arguments, lambda: cpu_seconds() - spent)
-
-
 def sample(pool, suites, arguments, release):
     cells, failures = read_table(), 0
-    for case in subset_and_sample({case: cells[case] for suite in suites for case in cases_of(suite)}, arguments):
+    for case in sampled([case for suite in suites for case in cases_of(suite)], arguments):
         cell = run(case)
         if is_unlisted(case, cell):
             failures += 1
         elif cell != cells[case]:
-            print(f"{DIFFERS} {case}: {cell}, but {cells[case]} in the table", flush=True)
+            print(f"Differs, {case}: {cell}, but {cells[case]} in the table", flush=True)
             if case in cases_to_compare(case.suite, cells | {case: cell}):
                 failures += has_regressed(pool, case, cell, run(case, release), release)
     return failures

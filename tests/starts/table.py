@@ -1,10 +1,8 @@
 """Reads and writes `outcomes.txt`, a grid for each suite. A row is the first two states, and a column the third."""
 
 import re
-from collections import defaultdict
 from itertools import product
 from pathlib import Path
-from random import Random
 
 from tests.starts import cases, promise
 from tests.starts.cases import SUITES, Case, cases_of
@@ -24,15 +22,6 @@ def read_table():
                 if cell != _NO_CASE:
                     cells[Case.parse(f"{title.partition(':')[0]}/{start}{third}")] = cell
     return cells
-
-
-def one_case_per_outcome(cells, seed):
-    """Draw one case for each distinct cell of each suite. The mixed suites are left out, because they equal `busy`."""
-    alike, random = defaultdict(list), Random(seed)
-    for case, cell in cells.items():
-        if case.suite.earlier is None:
-            alike[case.suite.name, cell].append(case)
-    return [random.choice(cases) for cases in alike.values()]
 
 
 def record(suite, found):

@@ -44,7 +44,6 @@ async def _save(folder):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_etcdutl_restores_the_same_members(tmp_path):
     command = [program("etcdutl"), "snapshot", "restore", simulate(_save, tmp_path)]
     for number, restore in enumerate(one for one in RESTORES if one.is_etcdutl):

@@ -67,7 +67,6 @@ def test_a_sample_fails_on_an_outcome_that_is_unlisted_or_worse(monkeypatch, our
     assert sample("busy") == failures
 
 
-@pytest.mark.slow
 def test_only_a_complete_run_of_a_suite_gives_it_a_new_title(path, monkeypatch):
     before, mixed = path.read_text(), SUITES["mixed-first"]
     use_cells(monkeypatch, {str(next(cases_of(mixed))): "++."})
@@ -80,7 +79,6 @@ def test_only_a_complete_run_of_a_suite_gives_it_a_new_title(path, monkeypatch):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_case_runs_in_a_worker_process():
     options = ["--suite", "busy", "--every", "100000", "--jobs", "1", "--root-password"]  # which records nothing
     subprocess.run([sys.executable, "-m", "tests", "starts", *options], cwd=REPOSITORY, check=True)

@@ -24,7 +24,6 @@ from trioetcd.testing.cluster import MemoryCluster
 REFUSED = "would create a second cluster"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "running", "is_refused"), [(3, 2, True), (5, 3, True), (5, 2, False)])
 async def test_a_majority_without_a_leader_prevents_a_force(autojump_clock, size, running, is_refused):
     async with MemoryCluster(size) as cluster:
@@ -61,7 +60,6 @@ async def test_the_original_of_a_copy_counts_toward_the_majority_that_prevents_i
         await cluster.wait_leader()
 
 
-@pytest.mark.slow
 async def test_a_quorum_that_is_registered_by_name_prevents_the_force_of_a_restore_by_address(autojump_clock, tmp_path):
     """Neither side lists the other, but the force would evict the members that serve."""
     async with MemoryCluster(3) as cluster:
@@ -80,7 +78,6 @@ async def test_a_quorum_that_is_registered_by_name_prevents_the_force_of_a_resto
             assert [await is_serving(one) for one in cluster.others(member)] == [True, True]
 
 
-@pytest.mark.slow
 async def test_a_learner_does_not_count_toward_the_majority_that_prevents_a_force(autojump_clock):
     async with MemoryCluster(3) as cluster:
         forced, lost, _ = cluster.members
@@ -94,7 +91,6 @@ async def test_a_learner_does_not_count_toward_the_majority_that_prevents_a_forc
         assert await is_serving(forced)
 
 
-@pytest.mark.slow
 async def test_a_slow_name_server_does_not_hide_a_quorum_from_a_force(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -106,7 +102,6 @@ async def test_a_slow_name_server_does_not_hide_a_quorum_from_a_force(autojump_c
         assert REFUSED in str(failure_of(member))
 
 
-@pytest.mark.slow
 async def test_members_meet_through_a_slow_name_server(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor, former, _ = cluster.members
@@ -119,7 +114,6 @@ async def test_members_meet_through_a_slow_name_server(autojump_clock):
         assert "was started with --force-new-cluster" in str(failure_of(former))
 
 
-@pytest.mark.slow
 async def test_a_copy_finds_its_original_through_a_slow_name_server(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -128,7 +122,6 @@ async def test_a_copy_finds_its_original_through_a_slow_name_server(autojump_clo
             assert "is already running at" in await error_of(copy)
 
 
-@pytest.mark.slow
 async def test_the_first_start_of_a_founder_uses_the_flag_up(autojump_clock):
     async with MemoryCluster(1, force_new_cluster=True) as cluster:
         (founder,) = cluster.members
@@ -142,7 +135,6 @@ async def test_the_first_start_of_a_founder_uses_the_flag_up(autojump_clock):
         assert len(cluster.running) == 3
 
 
-@pytest.mark.slow
 async def test_a_signal_ends_the_wait_for_the_peers_and_nothing_is_forced(autojump_clock):
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await write_witness(cluster)

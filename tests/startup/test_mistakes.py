@@ -30,7 +30,6 @@ def logs():
     return Logs()
 
 
-@pytest.mark.slow
 async def test_forcing_a_stale_follower_leaves_the_majority_serving(autojump_clock, logs):
     async with logs.cluster() as cluster:
         stale, leader = await follower_of(cluster)
@@ -50,7 +49,6 @@ async def test_forcing_a_stale_follower_leaves_the_majority_serving(autojump_clo
         assert not (await stale.client.get("later")).kvs
 
 
-@pytest.mark.slow
 async def test_one_peer_cannot_stop_a_majority_by_reporting_its_removal(autojump_clock, logs):
     """This is what a member reports after an earlier release has forced it."""
     async with logs.cluster() as cluster:
@@ -65,7 +63,6 @@ async def test_one_peer_cannot_stop_a_majority_by_reporting_its_removal(autojump
         assert logs.of(leader, "waiting for other peers to confirm")
 
 
-@pytest.mark.slow
 async def test_a_removed_member_that_reaches_only_one_peer_still_stops(autojump_clock):
     async with MemoryCluster(3) as cluster:
         removed, leader = await follower_of(cluster)
@@ -80,7 +77,6 @@ async def test_a_removed_member_that_reaches_only_one_peer_still_stops(autojump_
             await removed.wait_ended()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bump", [0, 1_000_000])
 async def test_one_restored_member_is_refused_by_the_others(autojump_clock, logs, tmp_path, bump):
     async with logs.cluster() as cluster:
@@ -100,7 +96,6 @@ async def test_one_restored_member_is_refused_by_the_others(autojump_clock, logs
         assert logs.of(leader, "the peer was restored from a snapshot, and the other was not")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bumps", [(0, 0, 0), (9, 9, 9), (9, 0, 0)])
 async def test_members_restored_from_one_file_join_only_those_with_the_same_options(autojump_clock, tmp_path, bumps):
     async with MemoryCluster(3) as cluster:
@@ -114,7 +109,6 @@ async def test_members_restored_from_one_file_join_only_those_with_the_same_opti
         assert [await is_serving(one) for one in cluster.members] == [bump == bumps[-1] for bump in bumps]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_original_late", [False, True])
 async def test_a_copy_of_a_running_member_stops(autojump_clock, logs, is_original_late):
     async with logs.cluster() as cluster:
@@ -137,7 +131,6 @@ async def test_a_copy_of_a_running_member_stops(autojump_clock, logs, is_origina
         await write(original)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_a_second_process_with_the_flags_of_a_member_stops_before_the_first_election(
     autojump_clock, tmp_path, is_restored
@@ -162,7 +155,6 @@ async def test_a_second_process_with_the_flags_of_a_member_stops_before_the_firs
         await write(original)
 
 
-@pytest.mark.slow
 async def test_a_directory_with_the_name_and_address_of_another_member_is_refused(autojump_clock):
     async with MemoryCluster(3) as cluster:
         first, second, _ = cluster.members
@@ -177,7 +169,6 @@ async def test_a_directory_with_the_name_and_address_of_another_member_is_refuse
         await write(second)
 
 
-@pytest.mark.slow
 async def test_a_rename_works_and_is_logged(autojump_clock, logs):
     async with logs.cluster() as cluster:
         member = cluster.members[0]
@@ -188,7 +179,6 @@ async def test_a_rename_works_and_is_logged(autojump_clock, logs):
         assert [line["stored_name"] for line in logs.of(member, "renaming this member")] == ["m0"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_registered", [False, True])
 async def test_a_member_moves_to_a_new_address(autojump_clock, logs, is_registered):
     async with logs.cluster() as cluster:
@@ -209,7 +199,6 @@ async def test_a_member_moves_to_a_new_address(autojump_clock, logs, is_register
         await write(member)
 
 
-@pytest.mark.slow
 async def test_a_cluster_forced_at_a_new_address_can_be_joined(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor = cluster.members[0]
@@ -222,7 +211,6 @@ async def test_a_cluster_forced_at_a_new_address_can_be_joined(autojump_clock):
         await write(await cluster.add_member(through=survivor.client))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["leader", "follower"])
 async def test_a_rolled_back_member_stops_even_after_an_election(autojump_clock, place):
     async with MemoryCluster(3) as cluster:
@@ -243,9 +231,6 @@ async def test_a_rolled_back_member_stops_even_after_an_election(autojump_clock,
         await write(successor)
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("mistake", ["wipe", "roll back"])
 @pytest.mark.parametrize("delay_seconds", [0, 20], ids=["together", "the intact member is late"])
 @pytest.mark.parametrize("seed", range(3))
@@ -270,7 +255,6 @@ async def test_a_majority_that_lost_data_does_not_overwrite_the_last_copy(autoju
             assert all([(await one.client.get("", prefix=True)).count == 5 for one in others if one.is_running])
 
 
-@pytest.mark.slow
 async def test_a_rolled_back_majority_elects_no_leader_although_it_campaigns_first(autojump_clock):
     async with MemoryCluster(3) as cluster:
         intact, *others = cluster.members

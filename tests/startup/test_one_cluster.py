@@ -52,7 +52,6 @@ def conflict_metric(member):
 # -- directories
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 async def test_the_vote_of_an_empty_member_does_not_elect_a_lagging_one(autojump_clock, size):
     async with MemoryCluster(size) as cluster:
@@ -74,7 +73,6 @@ async def test_the_vote_of_an_empty_member_does_not_elect_a_lagging_one(autojump
         await assert_is_voter(cluster, empty)
 
 
-@pytest.mark.slow
 async def test_an_empty_member_that_was_stopped_does_not_found_a_cluster_with_another(autojump_clock):
     async with MemoryCluster(3) as cluster:
         intact, *empty = cluster.members
@@ -90,7 +88,6 @@ async def test_an_empty_member_that_was_stopped_does_not_found_a_cluster_with_an
         assert not await is_serving(empty[1])
 
 
-@pytest.mark.slow
 async def test_an_empty_member_that_started_first_replaces_itself_at_its_next_start(autojump_clock):
     async with MemoryCluster(3, auto_replace=True) as cluster:
         empty, *others = cluster.members
@@ -104,7 +101,6 @@ async def test_an_empty_member_that_started_first_replaces_itself_at_its_next_st
         await assert_is_voter(cluster, empty)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 async def test_a_founder_with_an_empty_disk_stops_when_its_peers_reach_it(autojump_clock, has_written):
     async with MemoryCluster(1) as cluster:
@@ -128,7 +124,6 @@ async def test_a_founder_with_an_empty_disk_stops_when_its_peers_reach_it(autoju
         assert await count_keys(founder) == has_written
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("content", [None, b"", b"\xff" * 20, b"xyz"])
 async def test_a_directory_that_lost_only_its_id_file_keeps_its_identity(autojump_clock, content):
     async with MemoryCluster(3) as cluster:
@@ -144,7 +139,6 @@ async def test_a_directory_that_lost_only_its_id_file_keeps_its_identity(autojum
         assert member.filesystem.content(ID_FILE) == before
 
 
-@pytest.mark.slow
 async def test_reports_from_a_wrong_directory_do_not_cut_off_the_real_member(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -167,7 +161,6 @@ async def test_a_member_refuses_a_peer_that_has_recorded_another_directory_for_i
         assert member.parts.standing.judge(peer.id, header._replace(recorded=1)) == OWN_MISPLACED
 
 
-@pytest.mark.slow
 async def test_members_upgrade_and_roll_back_one_by_one_and_then_know_every_directory(autojump_clock):
     releases = dict.fromkeys(("m0", "m1", "m2"), PREVIOUS)
     with running_releases(releases):
@@ -188,7 +181,6 @@ async def test_members_upgrade_and_roll_back_one_by_one_and_then_know_every_dire
             assert cluster.members[0].parts.machine.applied.index == index  # nobody keeps announcing
 
 
-@pytest.mark.slow
 async def test_a_restarting_member_knows_its_peers_before_they_can_connect(autojump_clock, monkeypatch):
     answers = OwnAddress._answers
 
@@ -210,7 +202,6 @@ async def test_a_restarting_member_knows_its_peers_before_they_can_connect(autoj
 # -- forced members
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("are_forced_too", [False, True])
 async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock, are_forced_too):
     async with MemoryCluster(3) as cluster:
@@ -235,7 +226,6 @@ async def test_former_members_do_not_serve_beside_a_forced_one(autojump_clock, a
             await join(cluster, member, survivor)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("writers", "serving"),
     [("", "forced"), ("forced", "forced"), ("former", "former"), ("forced former", "forced former")],
@@ -268,7 +258,6 @@ async def test_the_side_without_a_write_of_its_own_yields_when_they_meet(autojum
             assert conflict_metric(former) == b"0"
 
 
-@pytest.mark.slow
 async def test_a_side_that_accepts_its_first_write_while_it_questions_the_other_does_not_yield(
     autojump_clock, monkeypatch
 ):
@@ -303,7 +292,6 @@ async def test_a_side_that_accepts_its_first_write_while_it_questions_the_other_
         assert await conflicts_of(former)
 
 
-@pytest.mark.slow
 async def test_a_quorum_of_empty_members_does_not_prevent_forcing_the_member_with_the_data(autojump_clock):
     async with MemoryCluster(3) as cluster:
         intact, *empty = cluster.members
@@ -319,7 +307,6 @@ async def test_a_quorum_of_empty_members_does_not_prevent_forcing_the_member_wit
         assert await count_keys(intact) == 1
 
 
-@pytest.mark.slow
 async def test_a_member_that_is_forced_with_another_directory_id_can_be_joined(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor = cluster.members[0]
@@ -334,7 +321,6 @@ async def test_a_member_that_is_forced_with_another_directory_id_can_be_joined(a
         await assert_is_voter(cluster, added)
 
 
-@pytest.mark.slow
 async def test_a_forced_member_ignores_a_restored_copy_that_got_the_address_of_a_former_one(autojump_clock, tmp_path):
     async with MemoryCluster(3) as cluster:
         survivor, restored, _ = cluster.members
@@ -353,7 +339,6 @@ async def test_a_forced_member_ignores_a_restored_copy_that_got_the_address_of_a
         assert [await is_serving(one) for one in (survivor, restored)] == [True, True]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["restart as before", "force this member anyway", "force a copy for a test"])
 async def test_a_force_beside_a_quorum_is_refused_once(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -381,7 +366,6 @@ async def test_a_force_beside_a_quorum_is_refused_once(autojump_clock, remedy):
         assert await is_serving(leader) == (remedy == "force a copy for a test")
 
 
-@pytest.mark.slow
 async def test_a_copy_that_is_forced_at_a_new_address_leaves_its_former_peers_alone(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -397,7 +381,6 @@ async def test_a_copy_that_is_forced_at_a_new_address_leaves_its_former_peers_al
         assert [await count_keys(one) for one in (*cluster.members, copy)] == [1, 1, 1, 6]
 
 
-@pytest.mark.slow
 async def test_of_two_forced_copies_of_one_directory_only_one_keeps_serving(autojump_clock):
     async with MemoryCluster(3) as cluster:
         first, second, _ = cluster.members
@@ -416,7 +399,6 @@ async def test_of_two_forced_copies_of_one_directory_only_one_keeps_serving(auto
 # -- rollbacks
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", [None, b"", b"\xff\xfe"])
 async def test_members_that_were_shown_to_be_rolled_back_know_it_after_a_restart(autojump_clock, damage):
     async with MemoryCluster(3) as cluster:
@@ -444,8 +426,6 @@ async def test_members_that_were_shown_to_be_rolled_back_know_it_after_a_restart
             await others[0].stop()
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("elections", [0, 2])
 async def test_a_rolled_back_majority_without_writes_stops_when_the_intact_member_starts(autojump_clock, elections):
     async with MemoryCluster(3) as cluster:
@@ -471,7 +451,6 @@ async def test_a_rolled_back_majority_without_writes_stops_when_the_intact_membe
 # -- other clusters
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("order", ["running", "second", "last"])
 async def test_listing_a_running_member_in_the_initial_cluster_does_not_found_a_second_cluster(autojump_clock, order):
     async with MemoryCluster(3, start=False) as cluster:
@@ -493,7 +472,6 @@ async def test_listing_a_running_member_in_the_initial_cluster_does_not_found_a_
         await join(cluster, second, first)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bump", [0, 1000])
 async def test_a_backup_that_is_restored_at_the_address_of_a_dead_member_does_not_stop_the_cluster(
     autojump_clock, tmp_path, bump
@@ -510,7 +488,6 @@ async def test_a_backup_that_is_restored_at_the_address_of_a_dead_member_does_no
         await write(leader)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_same_snapshot", [False, True])
 async def test_members_that_etcdutl_restored_join_only_those_with_the_same_data(
     autojump_clock, tmp_path, is_same_snapshot
@@ -529,7 +506,6 @@ async def test_members_that_etcdutl_restored_join_only_those_with_the_same_data(
         assert [await is_serving(one) for one in cluster.members] == [is_same_snapshot, True, True]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_old_first", [False, True])
 async def test_a_restored_majority_serves_although_an_old_member_ran_beside_it(autojump_clock, tmp_path, is_old_first):
     async with MemoryCluster(3) as cluster:

@@ -86,7 +86,6 @@ def listen_everywhere(server) -> None:
     server.command.append(f"--listen-peer-urls=http://0.0.0.0:{server.peer_port}")
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_same_command_founds_and_restarts_a_cluster(tmp_path: Path) -> None:
     members = cluster_of("trioetcd", tmp_path, count=2)
@@ -102,7 +101,6 @@ def test_the_same_command_founds_and_restarts_a_cluster(tmp_path: Path) -> None:
     }
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_flag_that_is_set_to_its_default_is_not_replaced(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path)

@@ -9,10 +9,8 @@ is *intact* until a mistake is made on it. After every round, clients check the 
 3. A member keeps every key that it has served, until the next mistake is made on it.
 4. An intact majority serves, unless a forced member has taken over.
 
-Run more seeds with `python -m tests.harness.seeds tests.startup.test_random_mistakes:run_seed`.
 """
 
-import sys
 from collections import Counter
 from dataclasses import replace
 from itertools import permutations
@@ -25,7 +23,6 @@ import trio
 from trio.testing import MockClock
 
 from tests.harness.mistakes import clone, copy_disk, restore_member, save_snapshot, set_disk, try_start
-from tests.harness.seeds import run_seeds
 from tests.starts.clients import Clients
 from trioetcd.testing.cluster import MemoryCluster
 
@@ -175,12 +172,6 @@ def run_seed(seed):
         return trio.run(_run, seed, Path(scratch), clock=MockClock(autojump_threshold=0))
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed not in {1, 2})
 @pytest.mark.parametrize("seed", range(12))
 def test_random_mistakes(seed):
     assert run_seed(seed)["start"]
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

@@ -30,7 +30,6 @@ async def stop_all(cluster):
         await member.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("start", ["as usual", "again", "with a force"])
 @pytest.mark.parametrize("recovery", ["force", "restore"])
 async def test_a_member_that_a_recovery_left_behind(autojump_clock, tmp_path, recovery, start):
@@ -53,7 +52,6 @@ async def test_a_member_that_a_recovery_left_behind(autojump_clock, tmp_path, re
         await rejoin_as_advised(cluster, former, survivor, message)
 
 
-@pytest.mark.slow
 async def test_a_conflict_in_which_the_forced_side_is_kept(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -74,7 +72,6 @@ async def test_a_conflict_in_which_the_forced_side_is_kept(autojump_clock):
             await rejoin_as_advised(cluster, member, forced, remedy)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("auto_replace", [False, True])
 async def test_a_removed_member_that_has_started_alone_since(autojump_clock, auto_replace):
     async with MemoryCluster(3, auto_replace=auto_replace) as cluster:
@@ -93,7 +90,6 @@ async def test_a_removed_member_that_has_started_alone_since(autojump_clock, aut
         await join(cluster, member, leader)
 
 
-@pytest.mark.slow
 async def test_a_restart_without_the_peer_url_does_not_advise_the_default(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor, former, _ = cluster.members

@@ -52,8 +52,6 @@ def with_older_wal(member, older):
         member.filesystem.overwrite(WAL / name, 0, older.filesystem.content(WAL / name))
 
 
-@pytest.mark.long(ci_cases=4)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "state",
     [
@@ -111,7 +109,6 @@ async def test_member_replace(autojump_clock, tmp_path, state):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "remedy"),
     [
@@ -139,7 +136,6 @@ async def test_putting_the_files_back(autojump_clock, size, damage, remedy):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_wiped", [False, True])
 async def test_joining_after_a_removal(autojump_clock, is_wiped):
     async with MemoryCluster(3) as cluster:
@@ -155,7 +151,6 @@ async def test_joining_after_a_removal(autojump_clock, is_wiped):
         await join(cluster, member, leader)
 
 
-@pytest.mark.slow
 async def test_joining_instead_of_copying(autojump_clock):
     async with MemoryCluster(3) as cluster:
         original, leader = await follower_of(cluster)
@@ -225,7 +220,6 @@ async def test_waiting_for_a_running_restore(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["restore both from the same backup", "give it its own directory"])
 async def test_returning_to_files_that_belong_together(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -241,7 +235,6 @@ async def test_returning_to_files_that_belong_together(autojump_clock, remedy):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["damaged", "removed"])
 async def test_a_separate_wal_directory_is_moved_aside_too(autojump_clock, tmp_path, state):
     async with cluster_on(tmp_path, 3, log := Lines()) as cluster:
@@ -271,7 +264,6 @@ async def test_a_separate_wal_directory_is_moved_aside_too(autojump_clock, tmp_p
             await join(cluster, member, leader, is_wiped=False)
 
 
-@pytest.mark.slow
 async def test_moving_a_member_instead_of_copying_it(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -304,7 +296,6 @@ async def test_starting_the_version_that_wrote_the_directory(autojump_clock):
             await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("obstacle", "remedy"),
     [
@@ -385,7 +376,6 @@ async def test_advertising_the_url_in_the_initial_cluster(autojump_clock):
         await write(member)
 
 
-@pytest.mark.slow
 async def test_forcing_a_member_that_was_not_removed(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)

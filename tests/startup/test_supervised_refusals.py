@@ -16,7 +16,6 @@ def says_to_stop(member):
     return as_lines(message_of(failure_of(member)))[-1].startswith(STEP)
 
 
-@pytest.mark.slow
 async def test_former_members_of_a_forced_one(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -36,7 +35,6 @@ async def test_former_members_of_a_forced_one(autojump_clock):
         await join(cluster, others[0], forced)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["wiped", "restored", "forced", "copied", "forced while apart"])
 async def test_a_member_that_is_refused_by_a_serving_cluster(autojump_clock, tmp_path, state):
     async with MemoryCluster(3) as cluster:

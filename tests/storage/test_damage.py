@@ -28,7 +28,6 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Directory:
     return write_directory(tmp_path_factory.mktemp("written"))
 
 
-@pytest.mark.slow
 def test_a_member_serves_all_data_from_an_intact_data_dir(directory: Directory, tmp_path: Path) -> None:
     assert fault_of(directory, None, tmp_path / "copy") is None
 
@@ -42,7 +41,6 @@ def test_a_truncated_manifest_does_not_silently_hide_keys(directory: Directory, 
         assert fault_of(directory, damage, tmp_path / "copy") is None, length
 
 
-@pytest.mark.slow
 def test_a_member_with_a_missing_or_stale_file_serves_all_data_or_reports_corruption(
     directory: Directory, tmp_path: Path
 ) -> None:
@@ -51,7 +49,6 @@ def test_a_member_with_a_missing_or_stale_file_serves_all_data_or_reports_corrup
             assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
-@pytest.mark.slow
 def test_a_member_with_a_bit_flip_or_a_truncated_file_serves_all_data_or_reports_corruption(
     directory: Directory, tmp_path: Path
 ) -> None:
@@ -60,7 +57,6 @@ def test_a_member_with_a_bit_flip_or_a_truncated_file_serves_all_data_or_reports
         assert fault_of(directory, damage, tmp_path / "copy") is None, damage
 
 
-@pytest.mark.slow
 def test_a_manifest_torn_by_a_crash_is_recovered_without_data_loss(tmp_path: Path) -> None:
     """The tables and logs that an edit drops still exist until it is durable, so a torn edit loses nothing."""
     engine = LevelEngine.open(tmp_path / "db", create=True)
@@ -166,7 +162,6 @@ for n in range(start, 1 << 30):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_database_opens_intact_after_the_writing_process_is_killed(tmp_path: Path) -> None:
     """Repeatedly kill a process that writes, flushes and compacts continuously."""

@@ -35,7 +35,7 @@ async def client_of(member: MemoryMember, name: str) -> AsyncIterator[etcd.Clien
         yield client
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.always
 async def test_a_data_dir_from_an_earlier_release_opens_intact(written: Path, autojump_clock: MockClock) -> None:
     told = json.loads((written / "told.json").read_text())
     assert len(list((written / "data/member/snap").iterdir())) > 1

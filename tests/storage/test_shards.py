@@ -31,14 +31,12 @@ def largest_step(step) -> int:
     return largest
 
 
-@pytest.mark.slow
 def test_adding_a_key_to_the_index_never_makes_a_large_allocation() -> None:
     index = KeyIndex()
     assert largest_step(lambda number, key: index.add(key, revision(2, number))) < STEP_BYTES_MAX
     assert largest_step(lambda number, key: index.add(key, revision(3, number, tombstone=True))) < STEP_BYTES_MAX
 
 
-@pytest.mark.slow
 def test_compacting_a_key_never_makes_a_large_allocation() -> None:
     index = KeyIndex()
     for number, key in enumerate(KEYS * 2):
@@ -58,7 +56,6 @@ def test_adding_a_lease_never_makes_a_large_allocation() -> None:
     assert (len(table), table.find(1)) == (250, None)
 
 
-@pytest.mark.slow
 def test_attaching_a_key_to_a_lease_never_makes_a_large_allocation() -> None:
     leases = StateMachine.open(engine=MemoryEngine()).leases
     leases.grant(1, 10)

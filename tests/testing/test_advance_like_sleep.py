@@ -13,8 +13,6 @@ from trioetcd.node.leases.lessor import Lessor
 from trioetcd.node.v2.expiry import V2Expiry
 from trioetcd.testing import quiet, timers
 
-pytestmark = pytest.mark.slow
-
 SETUPS = [(library, latency) for library in ("trio", "asyncio") for latency in (0, 0.005)]
 HEALTHY, QUOTA = Case("trio", 0, 0), Case("trio", 0, 0, "quota")
 # With other seeds, a watch's probe happens to end the skip soon after the fault, and so hides a planted bug.
@@ -26,8 +24,6 @@ def slept(case: Case) -> Record:
     return record(case, advances=False)
 
 
-@pytest.mark.long(ci_cases=7)
-@pytest.mark.long(when=lambda case: case.story != "quota" and case.seed not in {0, 5})
 @pytest.mark.parametrize(
     "case",
     [
@@ -89,7 +85,6 @@ PLANTED_BUGS: dict[str, tuple[Case, object, str, object, str]] = {
 }
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
 def test_the_comparison_notices_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     case, owner, name, replacement, subject = PLANTED_BUGS[bug]

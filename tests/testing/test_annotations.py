@@ -36,7 +36,6 @@ async def test_asyncio(virtual_etcd_aio: AioVirtualEtcd):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize("first_line", ["", "from __future__ import annotations"], ids=["deferred", "strings"])
 def test_annotations_may_name_types_that_only_a_type_checker_imports(tmp_path, first_line):
     (tmp_path / "test_app.py").write_text(first_line + ANNOTATED)

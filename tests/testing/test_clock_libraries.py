@@ -26,7 +26,6 @@ def seconds():
     return round(time.time() - datetime(2030, 1, 1, 0, 0, 5, tzinfo=UTC).timestamp(), 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [True, False], ids=["async", "in a thread"])
 async def test_tenacity_gives_up_after_its_delay(is_async, virtual_etcd_aio):
     def fail():
@@ -64,7 +63,6 @@ async def test_cachetools_expires_its_items(virtual_etcd_aio):
         assert [*("k" in cache for cache in caches), cached_object() is first] == [is_kept] * 3
 
 
-@pytest.mark.slow
 async def test_apscheduler_runs_each_job_on_time(virtual_etcd_aio):
     async def note(name):
         runs[name].append(seconds())
@@ -79,7 +77,6 @@ async def test_apscheduler_runs_each_job_on_time(virtual_etcd_aio):
     assert runs == {"interval": [5, 10, 15, 20, 25, 30], "cron": [5, 15, 25], "thread": [12, 24]}
 
 
-@pytest.mark.slow
 async def test_croniter_finds_each_next_minute(virtual_etcd_aio):
     runs = []
     for _ in range(3):

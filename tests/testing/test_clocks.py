@@ -86,7 +86,6 @@ async def test_a_trio_program_has_the_same_clocks(virtual_etcd):
     assert random.random() == random.Random(0).random()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", [KeyError, TimeoutError, KeyboardInterrupt])
 def test_the_real_clocks_are_back_however_a_run_ends(ending):
     async def main():
@@ -161,7 +160,6 @@ async def test_a_blocking_sleep_stops_the_loop_but_not_the_renewals(virtual_etcd
         assert (await client.txn(compare=[lock.guard])).succeeded
 
 
-@pytest.mark.slow
 async def test_a_busy_wait_ends(virtual_etcd_aio):
     end = time.monotonic() + 60
     while time.monotonic() < end:
@@ -187,7 +185,6 @@ async def test_real_clocks_can_be_kept(virtual_etcd_aio):
     assert all(new - old < 86_400 for old, new in zip(first, readings(), strict=True))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mock", [freezegun.freeze_time, partial(time_machine.travel, tick=False)])
 def test_a_wall_clock_that_is_already_mocked_stays_so(mock):
     async def main():
@@ -211,7 +208,6 @@ def test_the_log_does_not_read_a_mocked_clock(real_clocks):
     mock.assert_not_called()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{"start": "2030-01-01"}, {"start": "soon"}, {"start": 5}, {"start": PAST, "real_clocks": True}]
 )
@@ -257,7 +253,6 @@ def test_afterwards():
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_other_mocks_of_the_clocks_work_in_a_virtual_test_and_after_it(tmp_path):
     (tmp_path / "test_app.py").write_text(MOCKING)
     (tmp_path / "late.py").write_text("from time import monotonic as now")
@@ -281,7 +276,6 @@ def test_real(etcd):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_only_the_virtual_fixtures_need_time_machine(tmp_path):
     (tmp_path / "conftest.py").write_text("import sys; sys.modules['time_machine'] = None")
     (tmp_path / "test_app.py").write_text(WITHOUT_TIME_MACHINE)

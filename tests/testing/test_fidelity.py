@@ -8,7 +8,6 @@ from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("disk_seconds", [0, 0.02])
 async def test_every_member_of_a_memory_cluster_serves_when_its_block_starts(autojump_clock, disk_seconds):
     async with MemoryCluster(3, disk_seconds=disk_seconds) as cluster:
@@ -51,7 +50,6 @@ async def test_a_thread_runs_unless_its_task_was_cancelled_before_it_started(is_
     assert done == ([] if is_cancelled_first else ["work", "result"])
 
 
-@pytest.mark.slow
 async def test_the_block_also_starts_if_the_disk_is_too_slow_to_serve(autojump_clock):
     async with MemoryCluster(1, disk_seconds=10) as cluster:
         (member,) = cluster.members
@@ -60,7 +58,7 @@ async def test_the_block_also_starts_if_the_disk_is_too_slow_to_serve(autojump_c
         await cluster.wait_for(lambda: member.is_serving, "the member to serve")
 
 
-@pytest.mark.parametrize("limit", [1_572_864, pytest.param(5_000_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("limit", [1_572_864, 5_000_000])
 async def test_a_simulated_member_stores_the_largest_request_that_it_accepts(autojump_clock, limit):
     value = b"x" * (limit - 100)
     async with MemoryCluster(1, max_request_bytes=limit) as cluster:

@@ -44,14 +44,12 @@ async def test_trio(cache, virtual_etcd):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_later_seeds_do_not_scan_the_heap(tmp_path):
     (tmp_path / "test_app.py").write_text(COUNTING)
     output = run_pytest(tmp_path, OURS)
     assert "= 8 passed in" in output, output
 
 
-@pytest.mark.slow
 def test_a_holder_is_found_even_if_it_replaces_another():
     async def measure():
         began = holders[-1].clock()
@@ -68,7 +66,6 @@ def test_a_holder_is_found_even_if_it_replaces_another():
         assert etcd.run(measure) >= 3600
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_factory", [False, True])
 def test_the_error_of_a_plain_task_is_found(has_factory):
     async def crash():

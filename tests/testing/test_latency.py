@@ -59,7 +59,6 @@ async def test_a_connection_delivers_in_order_and_ends_after_its_data(autojump_c
     assert b"".join([data async for data in await listener.accept()]) == bytes(range(100))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"latency": 0.25}, {"latency": 1, "election_timeout": 4000}], ids=str)
 @pytest.mark.parametrize("seed", range(3))
 def test_a_cluster_fails_over_at_the_highest_latency(seed, options):

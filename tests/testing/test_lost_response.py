@@ -27,8 +27,6 @@ WRITES = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 3)
 @pytest.mark.parametrize("seed", [*range(4), *drawn_seeds()])
 def test_a_write_is_applied_once_while_leases_expire(seed):
     async def main():
@@ -52,7 +50,6 @@ def test_a_write_is_applied_once_while_leases_expire(seed):
     simulate(main, seed=seed)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("write", WRITES.values(), ids=list(WRITES))
 async def test_only_a_change_of_keys_loses_its_response(autojump_clock, write):
     small = SLICE_SIZE._replace(deletions=2)  # large deletions are applied by another path
@@ -72,7 +69,6 @@ async def test_only_a_change_of_keys_loses_its_response(autojump_clock, write):
         assert (await client.put("next")).header.revision == revision + 2
 
 
-@pytest.mark.slow
 async def test_the_fault_outlasts_restarts_and_catching_up_and_keeps_the_networks_hook(autojump_clock):
     async with VirtualEtcd().running() as etcd:
         etcd.cluster.network.transit = transit = lambda _source, _target, arrive: arrive()
@@ -104,7 +100,6 @@ def follower_of(cluster):
     return (cluster.leader() + 1) % 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", FLAVORS)
 def test_our_clients_through_a_follower(cluster, name):
     async def test():
@@ -119,7 +114,6 @@ def test_our_clients_through_a_follower(cluster, name):
     FLAVORS[name].run(test)
 
 
-@pytest.mark.slow
 def test_etcd3gw_through_a_follower(cluster):
     tls = {"protocol": "https", "ca_cert": cluster.tls.ca} if cluster.tls else {}
     client = etcd3gw.client(cluster.host, cluster.ports[follower_of(cluster)], api_path="/v3/", **tls)
@@ -132,7 +126,6 @@ def test_etcd3gw_through_a_follower(cluster):
         assert client.get("gateway", metadata=True)[0][1]["version"] == "2"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [False], indirect=True, ids=["plain"])
 def test_aetcd_through_a_follower(cluster):
     async def test():

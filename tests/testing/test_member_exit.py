@@ -16,7 +16,6 @@ async def read(client: Client) -> None:
         await client.get("k")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("ending", ["stop", "cancel", "kill"])
 def test_the_client_of_an_exiting_member_stays_open_until_the_member_has_stopped(ending: str, seed: int) -> None:
@@ -37,7 +36,6 @@ def test_the_client_of_an_exiting_member_stays_open_until_the_member_has_stopped
     simulate(main, seed=seed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("turns", range(8))
 @pytest.mark.parametrize("is_connected", [False, True])
 @pytest.mark.parametrize("transport", ["grpc", "json"])

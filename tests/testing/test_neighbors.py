@@ -11,7 +11,6 @@ from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow
 def test_a_seed_repeats_its_run_whatever_other_event_loops_do() -> None:
     async def run(calls: int) -> tuple[list[bytes], str]:
         async with VirtualEtcd().running() as etcd, etcd.connect() as client:
@@ -54,7 +53,6 @@ with MemoryServer() as etcd:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_faults_reach_a_client_after_a_fork() -> None:
     subprocess.run([sys.executable, "-c", FORKING], check=True)

@@ -124,7 +124,6 @@ async def test_wider_scope(virtual_etcd, request):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_real_addresses_are_refused_from_the_first_fixture_to_the_last_teardown(listener, tmp_path):
     (tmp_path / "test_app.py").write_text(PROJECT)
     port = listener.getsockname()[1]

@@ -8,7 +8,7 @@ from tests.harness.seeds import drawn_seeds
 from tests.testing.planted_programs import PROGRAMS, Violation
 from trioetcd.testing.aio_virtual import AioVirtualEtcd
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("program", PROGRAMS)]
+pytestmark = pytest.mark.parametrize("program", PROGRAMS)
 
 
 def run(program, seed, *, is_fixed, has_faults=True):
@@ -26,25 +26,20 @@ def finds_bug(program, seed):
     return False
 
 
-@pytest.mark.long(ci_cases=3)
 def test_the_bug_does_not_show_without_faults(program):
     assert run(program, 0, is_fixed=False, has_faults=False) > 20
 
 
-@pytest.mark.long(ci_cases=3)
 def test_some_seed_finds_the_bug(program):
     assert any(finds_bug(program, seed) for seed in range(20))
 
 
-@pytest.mark.long
 def test_a_quarter_of_the_seeds_find_the_bug(program):
     seeds = [seed for seed in range(20) if finds_bug(program, seed)]
     print(f"{program.__name__}: {len(seeds)} of 20 seeds: {seeds}")  # noqa: T201 # `pytest -rP` shows the margin
     assert len(seeds) >= 5
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_program_passes_and_makes_progress(program, seed):
     assert run(program, seed, is_fixed=True) > 0

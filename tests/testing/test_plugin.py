@@ -22,7 +22,6 @@ from trioetcd.testing.simulation import simulate
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
 def test_a_killed_paused_or_partitioned_leader_is_replaced_and_can_rejoin(fault: str) -> None:
     with MemoryServer(3) as etcd:
@@ -36,7 +35,6 @@ def test_a_killed_paused_or_partitioned_leader_is_replaced_and_can_rejoin(fault:
             assert client.get_value("k") == b"v"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_advancing_the_clock_expires_exactly_the_leases_that_are_due(size: int) -> None:
     """A new leader would extend the leases, and a busy machine can exceed the default election timeout."""
@@ -49,8 +47,6 @@ def test_advancing_the_clock_expires_exactly_the_leases_that_are_due(size: int) 
             assert client.get("0", range_end="9").count == left
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_follower_forwards_writes_immediately_after_the_clock_jumps(seed: int) -> None:
     async def main() -> None:
@@ -78,7 +74,6 @@ def test_compact_discards_history() -> None:
             anonymous.get("k")
 
 
-@pytest.mark.slow
 def test_auto_compaction_follows_a_clock_that_advances_in_steps_of_six_minutes() -> None:
     with MemoryServer(auto_compaction_retention="1h") as etcd, etcd.connect() as client:
         client.put("k", "1")
@@ -215,7 +210,6 @@ def test_not_async(virtual_etcd):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_failing_test_reports_member_logs_and_a_seed_to_reproduce_the_failure(tmp_path: Path) -> None:
     (tmp_path / "test_app.py").write_text(PROJECT)
 
@@ -265,7 +259,6 @@ async def test_virtual(virtual_etcd):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_failed_start_reports_its_log(tmp_path: Path) -> None:
     (tmp_path / "test_app.py").write_text(FAILED_START)
     command = [sys.executable, "-m", "pytest", "--tb=short", "-p", "trioetcd.testing.fixtures"]
@@ -295,7 +288,6 @@ async def test_slow(virtual_etcd):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_misused_fixtures_work_after_the_suggested_change(tmp_path: Path) -> None:
     wrong = MISUSED.format(fixture="virtual_etcd", keyword="async ", size="1", seconds=5)
     (tmp_path / "test_wrong.py").write_text(wrong)

@@ -3,7 +3,6 @@
 import pytest
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", range(3))
 def test_a_write_succeeds_right_after_any_member_is_killed(etcd_cluster, victim):
     with etcd_cluster.connect() as client:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.testing.projects import OURS, reports, run_pytest
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 NOT_FIXED = "This run had no fixed PYTHONHASHSEED"
 CRON = """
@@ -113,7 +113,6 @@ def pytest_unconfigure():
 """
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(("fixture", "library"), [("virtual_etcd", "trio"), ("virtual_etcd_aio", "asyncio")])
 def test_a_failure_names_its_start_and_hash_seed_and_leaves_the_real_clocks(fixture, library, tmp_path):
     (tmp_path / "test_app.py").write_text(FAILING.format(fixture=fixture, library=library))
@@ -125,7 +124,6 @@ def test_a_failure_names_its_start_and_hash_seed_and_leaves_the_real_clocks(fixt
     assert f"pytest test_app.py::test_fails --etcd-seed=0 --etcd-start=2001-01-01T00:00:00Z\n{NOT_FIXED}" in report
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(("at_start", "later"), [("random", "5"), ("7", "5"), ("7", "")])
 def test_only_the_hash_seed_that_python_started_with_counts(at_start, later, tmp_path):
     (tmp_path / "conftest.py").write_text(f"import os; os.environ['PYTHONHASHSEED'] = {later!r}")

@@ -40,8 +40,6 @@ class Steps(trio.abc.Instrument):
         self.count += 1
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow(unless={"size": 1, "latency": 0})
 @pytest.mark.parametrize("latency", [0, 0.005])
 @pytest.mark.parametrize("size", [1, 3, 5])
 async def test_an_idle_hour_is_less_work_than_half_a_minute_of_sleep(
@@ -60,8 +58,6 @@ async def test_an_idle_hour_is_less_work_than_half_a_minute_of_sleep(
         assert skipped(etcd) > HOUR - 1
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("is_planted", [False, True])
 async def test_members_notice_nothing_of_a_skip(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_planted: bool
@@ -81,7 +77,6 @@ async def test_members_notice_nothing_of_a_skip(
         assert (bool(lines), bool(unmeasured)) == (is_planted, is_planted), lines
 
 
-@pytest.mark.slow
 async def test_a_learner_does_not_prevent_a_skip(autojump_clock: MockClock) -> None:
     async with VirtualEtcd().running() as etcd:
         learner = await etcd.cluster.add_member(is_learner=True)
@@ -93,7 +88,6 @@ async def test_a_learner_does_not_prevent_a_skip(autojump_clock: MockClock) -> N
         assert skipped(etcd) > 2 * HOUR - 30
 
 
-@pytest.mark.slow
 async def test_a_token_expires_in_skipped_time(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(1, auth=True).running() as etcd, etcd.connect(credentials=None) as client:
         token = (await client.call(m.AuthenticateRequest("root", "root-password"))).token
@@ -108,7 +102,6 @@ async def test_a_token_expires_in_skipped_time(autojump_clock: MockClock) -> Non
         assert skipped(etcd) > 590
 
 
-@pytest.mark.slow
 async def test_an_idle_http_connection_is_closed_in_skipped_time(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(1).running() as etcd, trio.open_nursery() as nursery:
         nursery.start_soon(etcd.advance, HOUR)
@@ -121,7 +114,6 @@ async def test_an_idle_http_connection_is_closed_in_skipped_time(autojump_clock:
         assert skipped(etcd) > 50
 
 
-@pytest.mark.slow
 async def test_history_is_compacted_by_age_in_skipped_time(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(auto_compaction_retention="1h").running() as etcd, etcd.connect() as client:
         first = (await client.put("k", "1")).header.revision
@@ -142,7 +134,6 @@ def _fill_the_disk(etcd: VirtualEtcd) -> None:
     etcd.member(0).filesystem.capacity_bytes = 20 << 20
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "line"),
     [
@@ -169,7 +160,6 @@ async def test_members_react_to_a_change_during_a_skip(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_overlapping_and_cancelled_advances_leave_the_timers_running(autojump_clock: MockClock) -> None:
     async with VirtualEtcd().running() as etcd:
         began = trio.current_time()
@@ -195,7 +185,6 @@ async def test_nothing_is_skipped_on_a_clock_that_waits_before_it_jumps(autojump
 # -- the time limit
 
 
-@pytest.mark.slow
 async def test_a_stuck_test_ends_after_the_time_that_was_not_skipped(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(1).running() as etcd:
         await trio.sleep(6)
@@ -212,7 +201,6 @@ async def test_a_stuck_test_ends_after_the_time_that_was_not_skipped(autojump_cl
     assert "await trio.sleep_forever()" in report
 
 
-@pytest.mark.slow
 async def test_an_endless_loop_of_advances_ends(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(1).running() as etcd:
 
@@ -252,7 +240,6 @@ async def _obstructed(name: str) -> AsyncIterator[VirtualEtcd]:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
@@ -272,8 +259,6 @@ async def test_an_advance_that_cannot_skip_ends_with_the_reason(
     assert re.search(rf"\n`advance` could not skip [23] seconds, because {reason}\. ", str(report)), report
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", [None, "advance less", "raise the limit"])
 def test_the_asyncio_fixture_has_the_same_limit_and_its_remedies_work(remedy: str | None) -> None:
     etcd = AioVirtualEtcd()

@@ -121,7 +121,6 @@ async def test_fails(virtual_etcd_aio):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_manuals_line_connects_structlog(tmp_path):
     line = re.search(r"`(structlog\.configure\(.*?)`", PAGE.read_text())[1]
     (tmp_path / "conftest.py").write_text(f"import structlog\n{line}")

@@ -27,7 +27,6 @@ async def test_nothing_waits_for_a_write_that_started_on_a_slow_disk(autojump_cl
     assert trio.current_time() < 60
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "partition", "pause"])
 async def test_a_fault_of_a_clients_only_member_fails_its_calls(autojump_clock: MockClock, fault: str) -> None:
     async with VirtualEtcd().running() as etcd, etcd.connect(0, timeout=10) as client:
@@ -51,7 +50,6 @@ async def test_time_cannot_be_advanced_beyond_the_calendar(autojump_clock: MockC
             await etcd.advance(1e12, jump=autojump_clock.jump)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "is_direct"), [(1, True), (3, True), (1, False), (3, False)])
 async def test_a_jump_of_the_clock_expires_a_lease(autojump_clock: MockClock, size: int, is_direct: bool) -> None:
     async with VirtualEtcd(size).running() as etcd, etcd.connect() as client:
@@ -72,7 +70,6 @@ def test_a_timedelta_gets_its_remedy_on_the_real_clock(etcd) -> None:
     etcd.advance(timedelta(hours=1).total_seconds())
 
 
-@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 async def test_a_timedelta_gets_its_remedy_under_trio(virtual_etcd) -> None:
     with pytest.raises(TypeError, match="total_seconds"):
@@ -80,7 +77,6 @@ async def test_a_timedelta_gets_its_remedy_under_trio(virtual_etcd) -> None:
     await virtual_etcd.advance(timedelta(minutes=1).total_seconds())
 
 
-@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 async def test_a_timedelta_gets_its_remedy_under_asyncio(virtual_etcd_aio) -> None:
     with pytest.raises(TypeError, match="total_seconds"):

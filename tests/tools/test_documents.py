@@ -133,7 +133,6 @@ def test_an_ambiguous_or_broken_file_is_refused(read, content: str | bytes, prob
     assert "hunter2" not in str(caught.value)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a", '"a"'])
 def test_nesting_is_limited(read, name: str):
     def nested(depth: int) -> str:

@@ -28,7 +28,6 @@ print(full_collections_during(leak=False) > 0, full_collections_during(leak=True
 """
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not gc.get_threshold()[2], reason="this Python collects incrementally")
 @pytest.mark.parametrize(("live_objects", "expected"), [(0, "True True"), (600_000, "False True")])
 def test_full_gc_of_a_large_heap_is_deferred_until_the_heap_grows(live_objects: int, expected: str) -> None:
@@ -38,7 +37,6 @@ def test_full_gc_of_a_large_heap_is_deferred_until_the_heap_grows(live_objects: 
     assert (done.stdout.strip(), done.stderr) == (expected, "")
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not gc.get_threshold()[2], reason="this Python collects incrementally")
 def test_the_proxys_settings_do_not_defer_the_collection_of_old_cycles() -> None:
     program = PROGRAM.replace("settle()", "settle_with_full_collections()")

@@ -14,7 +14,7 @@ from tests.harness.servers import etcd_binary, lone_member, running
 from trioetcd.api import json_codec
 from trioetcd.api import messages as m
 
-pytestmark = [pytest.mark.conformance, pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.conformance, pytest.mark.process]
 
 OTHER_SPELLING = re.compile(
     r"json: cannot unmarshal number (\S*[.eE]\S*) into Go value of type (?:u?int64|protoreflect\.EnumNumber)"
@@ -255,7 +255,6 @@ def test_encoding_matches_etcd(gateway: Gateway) -> None:
         assert json_codec.encode(json_codec.decode(response_type, body)) == body
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/v3/watch", "/v3/lease/keepalive"])
 def test_etcd_rejects_every_streaming_request_that_the_trioetcd_decoder_rejects(gateway: Gateway, path: str) -> None:
     cls = m.WatchRequest if path == "/v3/watch" else m.LeaseKeepAliveRequest

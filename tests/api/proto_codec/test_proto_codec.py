@@ -171,7 +171,6 @@ def _decode_in_steps(cls: type, data: bytes) -> tuple[object, int]:
             return end.value, count
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("depth", [45, 127])
 def test_decoder_memory_use_does_not_grow_with_nesting_depth(depth: int) -> None:
     txn = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(b"k", bytes(1000)))] * 1000)

@@ -20,7 +20,7 @@ from tests.tools.standby.deployment import create_members, urls
 from trioetcd.api import messages as m
 from trioetcd.client import PermissionDenied, blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
 @pytest.fixture

@@ -38,7 +38,6 @@ def drop_summaries(archive: Backups) -> None:
         del objects[name]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_summaries", [True, False])
 async def test_restore_and_verify_download_each_file_at_most_once(
     autojump_clock: MockClock, archive: Backups, has_summaries: bool
@@ -104,7 +103,6 @@ def test_each_request_is_retried_with_backoff_for_the_stated_time(
     assert sleeps[:7] == [0.25, 0.5, 1, 2, 4, 5, 5]
 
 
-@pytest.mark.slow
 async def test_list_shows_the_ranges_of_verify_without_the_key_or_any_segment(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -123,7 +121,6 @@ async def test_list_shows_the_ranges_of_verify_without_the_key_or_any_segment(
     assert (rows[0]["first_revision"], rows[-1]["last_revision"]) == (2, 52)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_summaries", [True, False])
 async def test_log_finds_a_deletion_and_reads_only_the_segments_in_its_time_range(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_summaries: bool
@@ -153,7 +150,6 @@ async def test_log_finds_a_deletion_and_reads_only_the_segments_in_its_time_rang
     assert [json.loads(line)["revision"] for line in archive.log("k", "-w=json").splitlines()] == [*range(4, 207)]
 
 
-@pytest.mark.slow
 async def test_log_skips_the_generations_of_a_plain_directory_outside_its_time_range(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -178,7 +174,6 @@ async def test_log_prints_keys_as_text(autojump_clock: MockClock, archive: Backu
     assert (first["first_key"], second["first_key_base64"]) == ("\x1b[2J\n\u009b\u202eé", "/w==")
 
 
-@pytest.mark.slow
 async def test_log_reports_what_it_cannot_show(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

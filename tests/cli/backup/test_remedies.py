@@ -35,7 +35,6 @@ def is_current(archive: Backups) -> bool:
     return archive.restored_hash() == machine_of(archive.pair.source).store.hash_kv().hash
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("identity", "advice"),
     [
@@ -73,7 +72,6 @@ async def test_the_content_of_a_key_file_is_not_printed_if_it_is_passed_as_its_n
     assert "takes a file, not the key itself" in output
 
 
-@pytest.mark.slow
 async def test_a_backup_whose_key_was_rotated_is_verified_with_both_keys(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -86,7 +84,6 @@ async def test_a_backup_whose_key_was_rotated_is_verified_with_both_keys(
     assert "The hash matches" in archive.verify(0, f"--identity={old}", "--restore")
 
 
-@pytest.mark.slow
 async def test_a_backup_continues_in_an_encrypted_destination_once_it_has_a_recipient(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -102,7 +99,6 @@ async def test_a_backup_continues_in_an_encrypted_destination_once_it_has_a_reci
     assert "Restored revision 3 " in archive.restore("--revision=3")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["stop that process", "its own directory"])
 async def test_a_second_backup_runs_after_the_first_or_in_another_directory(
     autojump_clock: MockClock, archive: Backups, pair: Pair, remedy: str
@@ -136,7 +132,6 @@ async def test_the_examples_in_the_errors_about_times_are_accepted(autojump_cloc
             archive.log(f"--since={example}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("wrong_host", ["backup", "monitor"])
 async def test_verify_passes_once_the_wrong_clock_is_corrected(
@@ -161,8 +156,6 @@ async def test_verify_passes_once_the_wrong_clock_is_corrected(
     assert "the backup is stale" in archive.verify(1, "--max-age=5s")
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("writes", [0, 2])
 async def test_verify_passes_once_the_clock_of_a_running_backup_is_corrected(
@@ -181,7 +174,6 @@ async def test_verify_passes_once_the_clock_of_a_running_backup_is_corrected(
     assert is_current(archive)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("package", "importer"), [("pyrage", "encryption"), ("obstore", "bucket")])
 async def test_the_extra_that_the_error_names_has_the_missing_package(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch, package: str, importer: str

@@ -12,7 +12,6 @@ from tests.tools.standby.rig import Pair
 from trioetcd.cli.backup.commands import backup
 
 
-@pytest.mark.slow
 async def test_a_fallback_to_another_generation_does_not_close_the_pipe(
     autojump_clock: MockClock, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

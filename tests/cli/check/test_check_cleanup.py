@@ -31,7 +31,6 @@ def run_check(monkeypatch):
     return run
 
 
-@pytest.mark.slow
 async def test_a_slow_compaction_does_not_skip_the_defragmentation(autojump_clock, run_check):
     result, finished = await run_check(m.CompactionRequest)
     assert (result.exit_code, finished.count(m.DefragmentRequest)) == (0, 3), result.output

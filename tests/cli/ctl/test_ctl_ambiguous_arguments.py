@@ -30,7 +30,6 @@ def run(server: MemoryServer, line: str, *, in_txn: bool, program: str = "trioet
         return result, client.get_value("k")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("line", "advice", "corrected", "value"),
     [
@@ -49,7 +48,6 @@ def test_it_is_refused_with_a_remedy(
     assert (done.exit_code, done.stderr, found) == (0, "", value)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(("line", "value"), [("del a z", None), ("put k two words", b"two")])
 def test_etcdctl_accepts_it(server: MemoryServer, line: str, value: bytes | None, *, in_txn: bool) -> None:
     done, found = run(server, line, in_txn=in_txn, program="etcdctl")

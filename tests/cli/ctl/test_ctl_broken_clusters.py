@@ -27,7 +27,7 @@ from tests.harness.programs import program
 from tests.harness.servers import Server, cluster_of, running
 from tests.third_party.etcdctl import HIDDEN, commands_of
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 SECONDS_MAX = 120.0
 WAITING_SECONDS = 3.0
@@ -203,7 +203,6 @@ def comparable(text: str) -> list[str]:
     return sorted(lines)
 
 
-@pytest.mark.long(when=lambda damage: damage is not alarm)
 @pytest.mark.parametrize("damage", [one_down, one_frozen, no_quorum, alarm, expired_token])
 def test_commands_report_a_broken_cluster_as_etcdctl_does(
     tmp_path: Path, damage: Callable[[list[Server]], None]

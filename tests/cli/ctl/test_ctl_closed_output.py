@@ -18,7 +18,6 @@ from trioetcd.testing.server import MemoryServer
 VALUE = b"x" * 200_000  # more than a pipe holds
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("line", "code"),
     [
@@ -53,7 +52,6 @@ def start(server, line, stdout, *, is_buffered, **options):
     return subprocess.Popen(command, env=os.environ | variables, stdout=stdout, stderr=subprocess.PIPE, **options)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_reader_may_leave_while_output_is_still_buffered(server):
     reader, writer = os.pipe()
@@ -63,7 +61,6 @@ def test_a_reader_may_leave_while_output_is_still_buffered(server):
         assert (process.communicate()[1], process.returncode) == (b"", 0)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_output_is_complete_on_a_pipe_that_was_left_non_blocking(server):
     reader, writer = os.pipe()
@@ -77,7 +74,6 @@ def test_output_is_complete_on_a_pipe_that_was_left_non_blocking(server):
         assert process.wait() == 0
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_an_unbuffered_export_fails_if_its_last_line_does_not_fit(server, tmp_path):
     def limit():
@@ -90,7 +86,6 @@ def test_an_unbuffered_export_fails_if_its_last_line_does_not_fit(server, tmp_pa
         assert (process.communicate()[1], process.returncode) == (b"Error: -: File too large\n", 1)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_ctrl_c_ends_a_command_whose_reader_has_stalled(server):
     with server.connect() as client:

@@ -38,7 +38,6 @@ def test_an_auth_token_can_be_used_instead_of_a_password(server: MemoryServer) -
     assert run(at, "put", "k", "v", f"--auth-jwt-token={token}").stdout == "OK\n"
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("line", ["endpoint health", "endpoint status", "endpoint hashkv", "defrag"])
 def test_a_password_in_an_endpoint_logs_in_and_is_not_printed(line: str) -> None:
     with MemoryServer(auth=True) as server:
@@ -131,7 +130,6 @@ def test_exit_codes_match_etcdctl(server: MemoryServer, tmp_path: Path) -> None:
     assert run("--nope", "get", "k").exit_code == 1
 
 
-@pytest.mark.slow
 def test_a_command_that_fails_without_quorum_reports_that_there_is_no_leader() -> None:
     with MemoryServer(3) as server:
         server.kill(1)
@@ -146,7 +144,6 @@ def test_a_command_that_fails_without_quorum_reports_that_there_is_no_leader() -
     assert "the cluster has no leader; a majority of its members must be running" in found.stderr
 
 
-@pytest.mark.slow
 def test_a_timeout_that_interrupts_the_retries_reports_why_they_were_refused(
     server: MemoryServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

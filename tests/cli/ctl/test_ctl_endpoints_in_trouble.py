@@ -18,7 +18,6 @@ async def test_keep_alive_outlasts_a_slow_first_response(autojump_clock):
         assert (await world.root.lease_time_to_live(lease.ID)).TTL > 0
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("number", [1, 2])
 async def test_keep_alive_leaves_a_frozen_member(autojump_clock, number):
     async with open_world() as world:
@@ -42,7 +41,6 @@ async def test_keep_alive_names_the_outage_that_ends_it(autojump_clock):
         assert ("expired or revoked" in result.stdout, "cannot connect" in result.stderr) == (True, True)
 
 
-@pytest.mark.slow
 async def test_scheduled_snapshots_of_a_learner_are_saved_unless_it_is_cut_off(autojump_clock):
     async with open_world() as world:
         await world.succeed("auth disable")
@@ -59,7 +57,6 @@ async def test_scheduled_snapshots_of_a_learner_are_saved_unless_it_is_cut_off(a
         assert "may be cut off" in job.result.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flags", ["", "--every=1h"])
 async def test_a_repeated_download_does_not_silently_use_a_member_that_is_cut_off(autojump_clock, flags):
     async with open_world(3) as world:
@@ -75,7 +72,6 @@ async def test_a_repeated_download_does_not_silently_use_a_member_that_is_cut_of
         assert b"latest" in await saved.read_bytes() or (not flags and "has no leader" in job.result.stderr)
 
 
-@pytest.mark.slow
 async def test_a_stale_learner_does_not_replace_the_scheduled_snapshot_of_a_voter(autojump_clock):
     async def dial_only_learner(endpoint):
         if endpoint.host != "b":
@@ -96,7 +92,6 @@ async def test_a_stale_learner_does_not_replace_the_scheduled_snapshot_of_a_vote
         assert job.stdout.count("Snapshot saved") == 1, job.result.output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -138,7 +133,6 @@ async def add_learner_with_auth(world):
     return learner
 
 
-@pytest.mark.slow
 async def test_member_replace_keeps_a_running_learner_that_refuses_logins(autojump_clock):
     """After an interruption, the replacement may run as a learner with the old member's name and address."""
     async with open_world() as world:
@@ -149,7 +143,6 @@ async def test_member_replace_keeps_a_running_learner_that_refuses_logins(autoju
         assert job.result.exit_code == 0
 
 
-@pytest.mark.slow
 async def test_member_replace_removes_a_stopped_learner_although_auth_is_enabled(autojump_clock):
     async with open_world() as world:
         learner = await add_learner_with_auth(world)

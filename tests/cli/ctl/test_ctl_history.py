@@ -25,7 +25,6 @@ def history(server, *words):
     return result.exit_code, result.stdout, result.stderr
 
 
-@pytest.mark.slow
 def test_changes_are_printed_with_their_revisions(server):
     with blocking.connect(server.client_url) as client:
         client.put("a/1", "grün", lease=client.lease_grant(600, lease_id=31).ID)
@@ -52,7 +51,6 @@ def test_changes_are_printed_with_their_revisions(server):
         assert history(server, "a/1", "--rev=3") == (0, lines[2], "")
 
 
-@pytest.mark.slow
 def test_a_compaction_during_the_run_is_reported_with_a_way_to_continue(server, monkeypatch):
     def print_revision(display, line):
         if line.startswith("2\t"):
@@ -70,7 +68,6 @@ def test_a_compaction_during_the_run_is_reported_with_a_way_to_continue(server, 
     assert history(server, "k", *advice.split()) == (0, "100\n101\n", "")
 
 
-@pytest.mark.slow
 def test_a_skipped_revision_selects_the_changes_after_the_gap(server):
     with blocking.connect(server.client_url) as client:
         client.put("a", "before")

@@ -51,8 +51,6 @@ def server() -> Iterator[MemoryServer]:
         yield server
 
 
-@pytest.mark.long(ci_cases=11)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "status", "output"),
     [
@@ -114,7 +112,6 @@ def test_a_dash_with_a_directory_names_a_file(
         assert "imported 0 keys" not in run("import ./-")
 
 
-@pytest.mark.slow
 def test_an_export_to_a_named_pipe_fails_if_its_reader_has_gone(server: MemoryServer, tmp_path: Path) -> None:
     with server.connect() as client:
         client.put("large", bytes(500_000))
@@ -122,7 +119,6 @@ def test_an_export_to_a_named_pipe_fails_if_its_reader_has_gone(server: MemorySe
     assert (done.returncode, "Broken pipe" in done.stderr) == (1, True)
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     "command",
     [
@@ -151,7 +147,6 @@ def test_a_snapshot_from_a_pipe_gives_the_same_result_as_the_file(
         assert result(f"/dev/fd/{cat.stdout.fileno()}", "from-pipe") == expected
 
 
-@pytest.mark.slow
 def test_certificates_and_the_configuration_can_come_from_pipes(tmp_path: Path) -> None:
     member, files = lone_member("trioetcd", tmp_path), Certificates(tmp_path)
     files.secure([member])
@@ -169,7 +164,6 @@ def test_certificates_and_the_configuration_can_come_from_pipes(tmp_path: Path) 
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("line", ["lock {} true", "lock {}", "elect {} value"])
 def test_a_signal_while_waiting_for_a_turn_is_not_success(server: MemoryServer, line: str) -> None:
     name = line.replace(" ", "-")
@@ -187,13 +181,11 @@ def test_a_signal_while_waiting_for_a_turn_is_not_success(server: MemoryServer, 
             assert waiter.wait(SECONDS_MAX) == 5
 
 
-@pytest.mark.slow
 def test_a_signal_that_stops_the_locked_command_is_not_success(server: MemoryServer, tmp_path: Path) -> None:
     done = bash("trioetcd lock l sh -c 'kill $PPID; exec sleep 50'", tmp_path, ETCDCTL_ENDPOINTS=server.endpoints[0])
     assert (done.returncode, done.stderr) == (5, "Error: interrupted\n")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("arguments", ["missing", "missing/data", "empty", "locked", "data --no-such-flag"])
 def test_check_exits_with_1_only_for_damage(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: str
@@ -206,7 +198,6 @@ def test_check_exits_with_1_only_for_damage(
         assert CliRunner().invoke(main, ["check", *arguments.split()]).exit_code == 2
 
 
-@pytest.mark.slow
 def test_changing_the_password_of_a_user_without_one_fails() -> None:
     with MemoryServer() as server:
 
@@ -224,7 +215,6 @@ def test_changing_the_password_of_a_user_without_one_fails() -> None:
             assert run(f"--user=root:old user passwd {name} --interactive=false", "new\n") == (0, "Password updated\n")
 
 
-@pytest.mark.slow
 def test_q_quits_top_and_restores_the_terminal(server: MemoryServer) -> None:
     screen, terminal = pty.openpty()
     before = termios.tcgetattr(terminal)
@@ -241,7 +231,6 @@ def test_q_quits_top_and_restores_the_terminal(server: MemoryServer) -> None:
             os.close(terminal)
 
 
-@pytest.mark.slow
 def test_a_value_can_follow_the_password_on_standard_input(tmp_path: Path) -> None:
     with MemoryServer(auth=True) as server, server.connect() as client:
         user, password = server.credentials
@@ -251,7 +240,6 @@ def test_a_value_can_follow_the_password_on_standard_input(tmp_path: Path) -> No
         assert client.get_value("k") == b"v" * 20_000
 
 
-@pytest.mark.slow
 def test_ctrl_c_ends_an_interactive_watch_that_waits_for_input(server: MemoryServer) -> None:
     line = ["env", "--default-signal=INT", *PROGRAM, "watch", "-i", f"--endpoints={server.endpoints[0]}"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
@@ -262,7 +250,6 @@ def test_ctrl_c_ends_an_interactive_watch_that_waits_for_input(server: MemorySer
         assert (process.wait(20), process.stderr.read()) == (5, "")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["snapshot save", "export"])
 def test_sigterm_leaves_no_partial_file_behind(tmp_path: Path, command: str) -> None:
     waits = (
@@ -279,7 +266,6 @@ def test_sigterm_leaves_no_partial_file_behind(tmp_path: Path, command: str) -> 
     assert (process.returncode, [*tmp_path.iterdir()]) == (-signal.SIGTERM, [])
 
 
-@pytest.mark.slow
 def test_snapshots_dated_in_the_future_do_not_displace_new_ones(server: MemoryServer, tmp_path: Path) -> None:
     past, future = ([tmp_path / f"a-{year}010{day}T000000Z.snap" for day in (1, 2)] for year in (2001, 2999))
     for file in (*past, *future):
@@ -294,7 +280,6 @@ def test_snapshots_dated_in_the_future_do_not_displace_new_ones(server: MemorySe
     assert sorted(tmp_path.iterdir()) == [past[1], saved, *future]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flags", ["--cert=only", "--user=root"])
 def test_join_reports_wrong_connection_flags_without_a_traceback(tmp_path: Path, flags: str) -> None:
     done = bash(f"trioetcd join http://127.0.0.1:1 {flags}", tmp_path)

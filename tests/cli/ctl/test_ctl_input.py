@@ -10,7 +10,6 @@ from trioetcd.api import messages as m
 from trioetcd.config.new_passwords import read_password_file
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("line", ["user add new", "user passwd root", "user passwd root --interactive=false"])
 async def test_an_empty_answer_to_the_password_prompt_is_refused(autojump_clock, line):
     """It usually comes from an unset variable."""
@@ -36,7 +35,6 @@ async def test_help_in_a_request_does_not_end_the_command_with_success(autojump_
         assert (result.exit_code, "unknown flag: --help" in result.stderr) == (3, True), result.output
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("line", "text"),
     [
@@ -81,7 +79,6 @@ SAVED = ["utf-8", "utf-8-sig", "utf-16", "utf-32"]
 PASSWORD = " 上 密码 "  # in UTF-16, the first letter contains the byte of a newline
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("encoding", SAVED)
 @pytest.mark.parametrize("ending", ["\r\n", ""])
 async def test_a_password_file_means_the_same_on_standard_input(autojump_clock, tmp_path, encoding, ending):
@@ -94,7 +91,6 @@ async def test_a_password_file_means_the_same_on_standard_input(autojump_clock, 
         await world.succeed("user get new --user=new", content)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("encoding", SAVED)
 async def test_the_lines_after_a_password_have_its_encoding(autojump_clock, encoding):
     async with open_world() as world:
@@ -107,7 +103,6 @@ async def test_the_lines_after_a_password_have_its_encoding(autojump_clock, enco
         assert await world.root.get_value("上") == await world.root.get_value("k") == "ü".encode()
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("encoding", SAVED)
 async def test_commands_on_standard_input_may_be_saved_like_a_file(autojump_clock, encoding):
     async with open_world() as world, trio.open_nursery() as nursery:
@@ -117,7 +112,6 @@ async def test_commands_on_standard_input_may_be_saved_like_a_file(autojump_cloc
         assert (await job.interrupt()).stdout == "PUT\nü\nv\n"
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("content", [b"Z\xfcrich\n", b"pass\0word\n", "secret".encode("utf-16")[:-1]])
 async def test_a_password_that_is_not_text_changes_nothing(autojump_clock, content):
     async with open_world() as world:

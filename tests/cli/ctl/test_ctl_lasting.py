@@ -52,7 +52,6 @@ def end(process: subprocess.Popen[str]) -> int:
     return process.returncode
 
 
-@pytest.mark.slow
 def test_watch_prints_each_event_and_runs_the_given_command_for_each_event(server: Server) -> None:
     run(server, "put", "w", "1")
     show = 'import os; print(os.environ["ETCD_WATCH_EVENT_TYPE"], os.environ["ETCD_WATCH_KEY"], flush=True)'
@@ -63,7 +62,6 @@ def test_watch_prints_each_event_and_runs_the_given_command_for_each_event(serve
     assert end(process) != 0
 
 
-@pytest.mark.slow
 def test_the_lock_command_holds_the_lock_until_a_signal_arrives_or_its_child_process_exits(server: Server) -> None:
     holder = start(server, "lock", "l")
     (key, _) = lines(holder, 2)
@@ -78,7 +76,6 @@ def test_the_lock_command_holds_the_lock_until_a_signal_arrives_or_its_child_pro
     assert run(server, "get", "--prefix", "l/") == ""
 
 
-@pytest.mark.slow
 def test_elect_wins_an_election_and_elect_listen_prints_the_leader(server: Server) -> None:
     leader = start(server, "elect", "e", "me")
     assert lines(leader, 2)[1] == "me"
@@ -89,7 +86,6 @@ def test_elect_wins_an_election_and_elect_listen_prints_the_leader(server: Serve
     assert run(server, "get", "--prefix", "e/") == ""
 
 
-@pytest.mark.slow
 def test_make_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_path: Path) -> None:
     target = lone_member("trioetcd", tmp_path)
     with running(target):
@@ -103,7 +99,6 @@ def test_make_mirror_copies_existing_keys_and_later_changes(server: Server, tmp_
         end(process)
 
 
-@pytest.mark.slow
 def test_snapshot_save_writes_a_valid_file_with_owner_only_permissions(server: Server, tmp_path: Path) -> None:
     run(server, "put", "s", "1")
     file = tmp_path / "backup.snap"
@@ -113,7 +108,6 @@ def test_snapshot_save_writes_a_valid_file_with_owner_only_permissions(server: S
     assert json.loads(run(server, "utl", "snapshot", "status", str(file), "-w", "json"))["totalKey"] >= 1
 
 
-@pytest.mark.slow
 def test_an_unreachable_endpoint_is_reported_in_the_connection_error(server: Server) -> None:
     process = start(server, "--endpoints=127.0.0.1:1", "--command-timeout=300ms", "get", "a")
     _, errors = process.communicate(timeout=60)
@@ -121,7 +115,6 @@ def test_an_unreachable_endpoint_is_reported_in_the_connection_error(server: Ser
     assert "127.0.0.1:1: cannot connect" in errors
 
 
-@pytest.mark.slow
 def test_periodic_snapshots_are_saved_and_the_oldest_removed(server: Server, tmp_path: Path) -> None:
     (tmp_path / "a-note.snap").touch()
     process = start(server, "snapshot", "save", str(tmp_path / "a.snap"), "--every", "1s", "--keep", "2")
@@ -136,7 +129,6 @@ def test_periodic_snapshots_are_saved_and_the_oldest_removed(server: Server, tmp
     assert str(tmp_path / "a-note.snap") in left
 
 
-@pytest.mark.slow
 def test_du_lists_size_and_key_count_per_prefix(server: Server) -> None:
     for key, size in (("/du/a/1", 100), ("/du/a/2", 100), ("/du/b", 50), ("/du/", 7)):
         run(server, "put", key, "x" * size)
@@ -145,7 +137,6 @@ def test_du_lists_size_and_key_count_per_prefix(server: Server) -> None:
     assert ["280", "4", "/du/"] in [line.split() for line in run(server, "du").splitlines()]
 
 
-@pytest.mark.slow
 def test_keys_and_leases_round_trip_through_export_and_import(server: Server, tmp_path: Path) -> None:
     run(server, "put", "move/text", 'a "quoted" ü\nline')
     lease = run(server, "lease", "grant", "1000").split()[1]
@@ -166,7 +157,6 @@ def test_keys_and_leases_round_trip_through_export_and_import(server: Server, tm
     assert lease in run(server, "lease", "timetolive", lease, "--keys")
 
 
-@pytest.mark.slow
 def test_import_and_export_keep_the_leading_zeros_of_a_lease_id(server: Server, tmp_path: Path) -> None:
     lines = [
         '{"lease": "000000000000001f", "ttl": 1000}',
@@ -179,7 +169,6 @@ def test_import_and_export_keep_the_leading_zeros_of_a_lease_id(server: Server, 
     assert "000000000000001f" in run(server, "lease", "list").split()
 
 
-@pytest.mark.slow
 def test_import_reports_an_invalid_line_before_writing_any_key(server: Server, tmp_path: Path) -> None:
     path = tmp_path / "keys.jsonl"
     path.write_text('{"key": "wrong/1", "value": "1"}\n{"key": "wrong/2"}\n')
@@ -190,14 +179,12 @@ def test_import_reports_an_invalid_line_before_writing_any_key(server: Server, t
     assert run(server, "get", "wrong/", "--prefix") == ""
 
 
-@pytest.mark.slow
 def test_top_prints_one_table_and_exits_when_stdout_is_not_a_terminal(server: Server) -> None:
     head, row = run(server, "top", "--interval", "200ms").splitlines()
     assert head.split()[:3] == ["MEMBER", "ROLE", "TERM"]
     assert row.split()[:2] == ["m1", "leader"]
 
 
-@pytest.mark.slow
 def test_top_on_a_terminal_outlasts_the_command_timeout(server: Server) -> None:
     screen, terminal = pty.openpty()
     process = start(server, "top", "--interval=6s", "--command-timeout=5s", stdout=terminal)
@@ -210,7 +197,6 @@ def test_top_on_a_terminal_outlasts_the_command_timeout(server: Server) -> None:
     assert code == 5
 
 
-@pytest.mark.slow
 def test_shell_completion_offers_keys_and_values(server: Server) -> None:
     for key in ("complete/a/1", "complete/a/2", "complete/b"):
         run(server, "put", key, f"value of {key}")
@@ -234,7 +220,6 @@ def test_shell_completion_offers_keys_and_values(server: Server) -> None:
     assert completed("trioetcd put complete/b ") == ["value of complete/b"]
 
 
-@pytest.mark.slow
 def test_member_list_defaults_to_table_format_only_on_a_terminal(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,7 +239,6 @@ def test_member_list_defaults_to_table_format_only_on_a_terminal(
 
 
 @pytest.mark.parametrize("line", ["make-mirror --command-timeout=100ms 127.0.0.1:1", "lock l no-such-command"])
-@pytest.mark.slow
 def test_make_mirror_and_lock_print_a_one_line_error_on_failure(server: Server, line: str) -> None:
     run(server, "put", "some", "key")
     process = start(server, *line.split())

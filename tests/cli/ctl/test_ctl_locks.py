@@ -97,7 +97,6 @@ def test_names_and_owners_are_escaped(client: blocking.Client) -> None:
     }
 
 
-@pytest.mark.slow
 def test_a_lease_that_ends_during_the_command_passes_its_lock_on(
     client: blocking.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -146,7 +145,6 @@ def test_every_holder_of_a_semaphore_is_shown(client: blocking.Client) -> None:
         ]
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.skipif(os.name != "posix", reason="it runs sh")
 def test_a_command_takes_a_free_slot_and_gets_no_fencing_token(etcd):

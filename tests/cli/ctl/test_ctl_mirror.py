@@ -114,7 +114,6 @@ async def test_make_mirror_resumes_at_the_suggested_revision(autojump_clock: Moc
         assert await mirroring.differences() == set()
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("cause", ["compaction", "interrupted copy"])
 async def test_a_full_copy_and_the_removal_of_deleted_keys_repair_a_mirror(
     autojump_clock: MockClock, cause: str

@@ -45,7 +45,6 @@ def succeeds(line: str, typed: str | bytes | None = None) -> str:
     return result.stdout
 
 
-@pytest.mark.slow(quick_cases=9)
 @pytest.mark.parametrize(
     ("wrong", "advice", "corrections"),
     [
@@ -138,7 +137,6 @@ def test_make_mirror_takes_either_prefix_flag(monkeypatch: pytest.MonkeyPatch, f
         assert run(f"{line} {flag}").stderr == "Error: copied\n"
 
 
-@pytest.mark.slow
 def test_a_used_prefix_is_deleted_only_in_the_checked_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(datascale._SCALES, "s", datascale._SCALES["s"]._replace(keys=1, clients=1))
     succeeds("put 'a prefix/k' v")
@@ -153,7 +151,6 @@ def test_a_used_prefix_is_deleted_only_in_the_checked_cluster(monkeypatch: pytes
     assert succeeds("get 'a prefix/k' --print-value-only") == "v\n"
 
 
-@pytest.mark.slow
 def test_several_damaged_directories_are_salvaged_and_restored_as_suggested(lagging: Path) -> None:
     for name, segment in (("m1", -3), ("m2", -2)):
         flip(segments(shutil.copytree(lagging, Path(name)))[segment], 600)

@@ -42,8 +42,6 @@ from trioetcd.testing.member import open_client
 CLUSTER_ID = 7
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("is_promoted", [False, True])
 @pytest.mark.parametrize("is_removed", [False, True])
 async def test_member_replace_can_be_rerun_after_the_new_member_has_started(
@@ -75,7 +73,6 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_started(
         assert {one.name: one.isLearner for one in members} == dict.fromkeys(voters, False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["same address", "new address", "new address, old member down"])
 async def test_member_replace_can_be_rerun_after_the_new_member_has_taken_the_old_name(autojump_clock, place):
     async with MemoryCluster(3) as cluster:
@@ -110,7 +107,6 @@ async def test_member_replace_can_be_rerun_after_the_new_member_has_taken_the_ol
         await assert_is_voter(cluster, new)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delay_seconds", [0, 0.003, 1])
 @pytest.mark.parametrize("is_same_member", [True, False])
 async def test_two_overlapping_runs_both_succeed(autojump_clock, delay_seconds, is_same_member):
@@ -140,7 +136,6 @@ async def test_two_overlapping_runs_both_succeed(autojump_clock, delay_seconds, 
         await assert_is_voter(cluster, old)
 
 
-@pytest.mark.slow
 async def test_a_run_that_was_interrupted_after_the_removal_is_finished_as_advised(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -159,7 +154,6 @@ async def test_a_run_that_was_interrupted_after_the_removal_is_finished_as_advis
         await assert_is_voter(cluster, old)
 
 
-@pytest.mark.slow
 async def test_a_wrong_name_with_the_url_of_a_lost_member_is_not_reported_as_done(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -182,7 +176,6 @@ async def test_a_grpc_proxy_is_refused_as_the_endpoint(autojump_clock):
             await join(cluster, member, proxy, is_wiped=False)
 
 
-@pytest.mark.slow
 async def test_a_run_ends_when_the_learner_that_it_waits_for_is_removed(autojump_clock):
     async def remove_learner():
         (learner,) = await cluster.wait_for(lambda: leader.parts.machine.applied.conf_state.learners, "the learner")
@@ -195,7 +188,6 @@ async def test_a_run_ends_when_the_learner_that_it_waits_for_is_removed(autojump
             await run_replace(cluster, leader, cluster.others(leader)[0].name, "http://10.0.1.1:2380")
 
 
-@pytest.mark.slow
 async def test_a_running_learner_is_replaced_although_the_cluster_allows_only_one(autojump_clock):
     async with MemoryCluster(3) as cluster:
         leader, url = await cluster.wait_leader(), "http://10.0.1.1:2380"
@@ -206,7 +198,6 @@ async def test_a_running_learner_is_replaced_although_the_cluster_allows_only_on
         assert [one.peer_urls for one in leader.parts.machine.members.members() if one.is_learner] == [(url,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_response_lost", [False, True])
 async def test_a_run_ends_if_it_has_removed_its_only_endpoint(autojump_clock, is_response_lost):
     async def call(request):
@@ -289,7 +280,6 @@ async def replace_in_place(
     await replace_member.replace(invocation, old.name, [peer_url])
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("credentials", [None, ("root", "password")])
 @pytest.mark.parametrize("rejected", ["the member's certificate", "the client's certificate"])
 @pytest.mark.parametrize("has_closed_url", [False, True])

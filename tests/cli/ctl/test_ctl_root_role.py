@@ -5,7 +5,6 @@ import pytest
 from tests.cli.virtual_commands import open_world
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("write_out", ["simple", "json"])
 async def test_a_users_details_show_the_root_role_whether_or_not_it_was_added(autojump_clock, write_out):
     async with open_world() as world:

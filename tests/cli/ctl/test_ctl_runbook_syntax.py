@@ -54,14 +54,12 @@ def run(endpoint: str, line: str, *, code: int = 0, name: str = "trioetcd") -> R
     return result
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("line", ACCEPTED)
 def test_a_flag_means_the_same_before_the_name(endpoint: str, line: str):
     expected = run(endpoint, ACCEPTED[line]).stdout
     assert run(endpoint, line).stdout == run(endpoint, line, name="etcdctl").stdout == expected != ""
 
 
-@pytest.mark.slow
 def test_etcdctl_agrees(endpoint: str):
     require("go")
     for line in (*ACCEPTED, *REFUSED):
@@ -78,7 +76,6 @@ def test_a_switch_before_two_command_names_is_refused(endpoint: str):
     assert run(endpoint, "get --prefix get").stdout == "get\nv\n"
 
 
-@pytest.mark.slow
 def test_a_restore_takes_leading_flags_that_the_server_has_too(endpoint: str, tmp_path: Path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     run(endpoint, "snapshot save file")

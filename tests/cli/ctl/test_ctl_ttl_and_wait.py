@@ -27,7 +27,6 @@ async def test_a_key_with_a_ttl_expires(autojump_clock):
         assert (await world.root.get_value("k"), await leases(world)) == (None, [])
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("line", "code", "message"),
     [
@@ -70,7 +69,6 @@ async def test_a_transaction_takes_a_lease_instead_of_a_ttl(autojump_clock):
         await world.succeed("txn", f"\nput k v --lease {lease:x}\n\n\n")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("kind", ["reset after", "late answer"])
 async def test_a_put_whose_response_is_lost_keeps_its_key_until_the_ttl_ends(autojump_clock, kind):
     async with open_world() as world:
@@ -97,7 +95,6 @@ async def test_a_put_that_exceeds_the_quota_keeps_its_key(autojump_clock, monkey
         assert await world.root.get_value("k") == b"v"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("wait", "seconds"), [("0", 0), ("1m", 60), ("30", 30)])
 async def test_lock_gives_up_without_a_trace(autojump_clock, wait, seconds):
     async with open_world() as world, world.root.lock("l") as held:
@@ -109,7 +106,6 @@ async def test_lock_gives_up_without_a_trace(autojump_clock, wait, seconds):
         assert (len(await leases(world)), await trio.Path("ran").exists()) == (1, False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("wait", "held_seconds"), [("0", 0), ("20s", 10)])
 async def test_the_wait_does_not_limit_how_long_the_lock_is_held(autojump_clock, wait, held_seconds):
     async def hold(task_status):

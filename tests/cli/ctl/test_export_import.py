@@ -23,7 +23,6 @@ from trioetcd.tools.keys.lines import KeyLine, LeaseLine, LineError, read_line
 LEASES = 250
 
 
-@pytest.mark.slow
 async def test_importing_or_exporting_many_leases_takes_few_round_trips(autojump_clock: MockClock):
     lines = []
     for number in range(1, LEASES + 1):
@@ -72,7 +71,6 @@ async def test_a_lease_that_expires_during_a_long_import_is_granted_again(autoju
         assert (await cluster.client.get("149")).count == 1
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("max_txn_ops", [1, 4, 128])
 async def test_only_missing_keeps_a_key_that_is_created_just_before_its_transaction(
     autojump_clock: MockClock, capsys: pytest.CaptureFixture[str], max_txn_ops: int
@@ -183,7 +181,6 @@ def test_commands_accept_a_negative_lease_id_as_they_print_it():
         assert run("get", "k") == ""
 
 
-@pytest.mark.slow
 async def test_many_leases_are_copied_under_a_low_rate_limit(autojump_clock: MockClock, tmp_path: Path):
     """A member refuses the calls that it cannot start within five seconds, so not all of a batch fit."""
     lines = [line for one in range(1, 31) for line in (LeaseLine(one, 600), KeyLine(b"k%02d" % one, b"", one))]

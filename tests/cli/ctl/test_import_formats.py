@@ -38,7 +38,7 @@ def take_keys(server: MemoryServer) -> dict[bytes, bytes]:
         return {pair.key: pair.value for pair in client.delete("", prefix=True, prev_kv=True).prev_kvs}
 
 
-@pytest.mark.parametrize("dumper", ["own", pytest.param("etcdctl", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("dumper", ["own", "etcdctl"])
 def test_a_dump_is_imported_without_its_leased_keys_and_only_if_it_is_complete(server: MemoryServer, dumper: str):
     def dump(*options: str) -> bytes:
         words = ["get", "", "--prefix", "-w", "json", *options]
@@ -64,7 +64,6 @@ def test_a_dump_is_imported_without_its_leased_keys_and_only_if_it_is_complete(s
     assert take_keys(server) == keys
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -83,7 +82,6 @@ def test_the_encoding_and_line_endings_do_not_matter(server: MemoryServer, tmp_p
             assert take_keys(server) == {b"a": b"\xff\0", b"b": b""}
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "text",
     [
@@ -114,7 +112,6 @@ def test_the_size_of_a_dump_and_of_the_joined_keys_is_limited(server: MemoryServ
     assert "exceed the limit" in run(server, "import --format map", f"{'x' * 30}: {{a: 1, b: 2}}", code=3).stderr
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("prefix", "start"), [("", b""), ("app", b"app/"), ("app/", b"app/"), ("/", b"/")])
 def test_names_are_joined_under_the_prefix(server: MemoryServer, prefix: str, start: bytes):
     run(server, f"import --format map --prefix={prefix}", "db: {host: a, pool: {size: 010}}\ntls: no")
@@ -142,7 +139,6 @@ def test_only_the_keys_that_differ_are_written(server: MemoryServer):
     ]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
@@ -164,7 +160,6 @@ def test_a_mapping_is_validated_before_the_first_write(server: MemoryServer, tex
     assert take_keys(server) == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("blank", ["{}", "[]", "", "# unset"])
 def test_a_blank_is_an_empty_value_but_does_not_erase_one(server: MemoryServer, blank: str):
     for _ in range(2):
@@ -179,7 +174,6 @@ def test_a_blank_is_an_empty_value_but_does_not_erase_one(server: MemoryServer, 
     assert take_keys(server) == {b"a": b"1", b"web/tls": b""}
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("prefix", "text", "keys"),
     [
@@ -208,7 +202,6 @@ def suggested(result: Result) -> list[str]:
     return [line for line in result.stderr.splitlines() if line.startswith("  ")]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("before", "after", "left"),
     [
@@ -227,7 +220,6 @@ def test_outdated_keys_are_reported_and_stay(server: MemoryServer, before: str, 
     assert {key.encode() for key in left} <= take_keys(server).keys()
 
 
-@pytest.mark.slow
 def test_the_suggested_command_removes_exactly_the_outdated_keys(server: MemoryServer):
     with server.connect() as client:
         for key in ("-s/1/it's $(echo é) *", b"-s/0\0\x1b\xff'\"\\%s\n", b"-s0"):
@@ -269,7 +261,6 @@ def test_a_value_over_the_limit_of_the_server_names_its_key(size: int):
             assert take_keys(server) == {}
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("flags", "text"),
     [

@@ -18,7 +18,6 @@ def completed(*words: str) -> list[str]:
     return [item.value for item in completer.get_completions([*words], "k")]
 
 
-@pytest.mark.slow
 def test_shell_completion_of_keys_works_with_tls_and_credentials(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -72,7 +72,6 @@ async def test_a_listing_skips_large_folders_and_keeps_its_revision(autojump_clo
         assert (len(entries), requests) == (len(LARGE_FOLDER), 4)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("kind", ["trioetcd", "etcd"])
 def test_ls_prints_one_level(kind, tmp_path):

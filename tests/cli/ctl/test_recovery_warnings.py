@@ -86,7 +86,6 @@ async def test_the_places_of_a_read_write_lock_of_etcds_go_client_are_skipped(au
     assert listed(output.err) + omitted == places
 
 
-@pytest.mark.slow(quick_cases=2)
 @COMMANDS
 @pytest.mark.parametrize("has_ended", [False, True])
 async def test_a_former_holder_gets_neither_its_lock_nor_its_lease_back(autojump_clock, command, has_ended):

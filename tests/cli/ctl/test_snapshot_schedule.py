@@ -18,7 +18,6 @@ from trioetcd.testing import MemoryServer
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_metrics_follow_success_and_failure(tmp_path: Path) -> None:
     (port,), folder = free_ports(1), tmp_path / "snapshots"
     folder.mkdir()

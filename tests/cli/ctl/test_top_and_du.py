@@ -38,7 +38,6 @@ def survivor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_top_prints_json_even_when_the_cluster_has_no_quorum(survivor: str) -> None:
     up, down = json.loads(CliRunner().invoke(main, ["top", survivor, "--interval=10ms", "-w=json"]).stdout)
     assert (up["name"], down["name"], down["role"]) == ("m1", "m2", "down")
@@ -46,7 +45,6 @@ def test_top_prints_json_even_when_the_cluster_has_no_quorum(survivor: str) -> N
     assert down["errors"]
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_top_fits_80_columns(survivor: str) -> None:
     screen, terminal = pty.openpty()
@@ -59,7 +57,6 @@ def test_top_fits_80_columns(survivor: str) -> None:
     assert {"MEMBER", "ROLE", "LAG", "PUT/s", "CPU", "FULL", "RELEASE"} <= set(lines[0].split())
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_member_with_a_separate_http_port_is_not_shown_as_down(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path)
@@ -97,7 +94,6 @@ def test_top_shows_the_release_of_each_member() -> None:
     assert (head.split()[-1], row.split()[-1]) == ("RELEASE", __version__)
 
 
-@pytest.mark.slow
 def test_top_shows_the_fuller_of_the_two_quotas(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MemoryQuota, "reported_bytes", 1000)
     monkeypatch.setattr(MemoryQuota, "charged_bytes", lambda _: 990)
@@ -107,7 +103,6 @@ def test_top_shows_the_fuller_of_the_two_quotas(monkeypatch: pytest.MonkeyPatch)
     assert (head.split()[-2], row.split()[-2]) == ("FULL", "99%")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "shown"), [(7.9, "7 s"), (119, "119 s"), (7199, "119 min"), (86_400, "24 h")])
 def test_top_shows_how_far_back_the_history_reaches(monkeypatch: pytest.MonkeyPatch, seconds, shown) -> None:
     monkeypatch.setattr(HistoryReach, "seconds", lambda _: seconds)
@@ -125,7 +120,6 @@ def test_top_shows_no_fsync_latency_for_a_member_that_has_synced_nothing() -> No
     assert " 0 ms" not in row
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("refused", [None, "status", "metrics"])
 def test_another_member_at_an_advertised_url_is_not_taken_for_its_owner(
     monkeypatch: pytest.MonkeyPatch, refused: str | None
@@ -146,7 +140,6 @@ def test_another_member_at_an_advertised_url_is_not_taken_for_its_owner(
     assert (down["role"], down["errors"]) == ("down", [f"{server.endpoints[0]} leads to member {up['id']}"])
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_listed", [True, False])
 def test_top_follows_membership_changes_while_it_can(monkeypatch: pytest.MonkeyPatch, is_listed: bool) -> None:
     with MemoryServer() as server:
@@ -173,7 +166,6 @@ def test_du_prints_json() -> None:
     }
 
 
-@pytest.mark.slow
 def test_du_reports_the_history_that_it_does_not_list() -> None:
     with MemoryServer() as server, server.connect() as client:
         du = ["du", f"--endpoints={server.endpoints[0]}"]
@@ -188,7 +180,6 @@ def test_du_reports_the_history_that_it_does_not_list() -> None:
         assert CliRunner().invoke(main, du).stderr == ""
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("body", [b"<html><body>Sign in first</body></html>", b"\xff", b"etcd_server_id 1\n"])
 async def test_top_reports_a_page_that_is_not_metrics(autojump_clock, monkeypatch, body) -> None:
     page = SimpleNamespace(status=200, body=body)

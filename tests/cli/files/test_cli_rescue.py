@@ -48,7 +48,6 @@ DAMAGE = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("command", ["check", "recover", "export"])
 def test_the_remedy_for_a_damaged_wal_rescues_an_intact_database(data, damage, command, tmp_path, monkeypatch):
@@ -65,7 +64,6 @@ def test_the_remedy_for_a_damaged_wal_rescues_an_intact_database(data, damage, c
     assert restored_keys(tmp_path / remedy[-1]) == KEYS
 
 
-@pytest.mark.slow
 def test_check_reports_a_damaged_segment_that_recovery_does_not_need_without_advising_a_salvage(tmp_path):
     data = tmp_path / "data"
     simulate(partial(write_member, snapshot_count=50), data, tmp_path / "half")
@@ -79,7 +77,6 @@ def test_check_reports_a_damaged_segment_that_recovery_does_not_need_without_adv
     assert restored_keys(tmp_path / "exported.snap") == KEYS
 
 
-@pytest.mark.slow
 def test_salvage_replays_the_wal_up_to_the_damage_and_reports_the_loss(lagging, tmp_path):
     flip(segments(lagging)[-2], 600)
     result = run("utl", "export", "--salvage", lagging, tmp_path / "rescued.snap")
@@ -89,7 +86,6 @@ def test_salvage_replays_the_wal_up_to_the_damage_and_reports_the_loss(lagging, 
     assert f"revision {keys + 1}. Later writes may be missing" in result.output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "line", ["check {data} --wal-dir {wal}", "check --wal-dir {wal} {data}", "utl export --wal-dir {wal} {data} x"]
 )
@@ -102,7 +98,6 @@ def test_the_remedy_names_a_wal_directory_inside_the_data_directory(lagging, lin
     assert restored_keys(tmp_path / remedy[-1]) > KEYS // 2
 
 
-@pytest.mark.slow
 def test_salvage_points_out_a_missing_wal_dir_flag(lagging, tmp_path):
     (lagging / "member/wal").rename(tmp_path / "wal")
     assert "--wal-dir" in run("utl", "export", "--salvage", lagging, tmp_path / "rescued.snap").stderr
@@ -132,7 +127,6 @@ def test_salvage_writes_no_file_if_nothing_is_consistent(data, tmp_path):
     assert not (tmp_path / "rescued.snap").exists()
 
 
-@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize("seed", range(60))
 def test_salvage_never_returns_an_entry_that_was_replaced(seed, tmp_path):
     """Leaders overwrite uncommitted entries and send snapshots, and damage hides any of that."""

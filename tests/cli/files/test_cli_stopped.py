@@ -60,7 +60,6 @@ def files_of(directory: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "lock"}
 
 
-@pytest.mark.slow
 def test_the_check_command_accepts_an_intact_data_dir_without_modifying_it(members: list[Path]) -> None:
     before = files_of(members[1])
     result = run("check", members[1])
@@ -73,7 +72,6 @@ def test_the_check_command_accepts_an_intact_data_dir_without_modifying_it(membe
     assert files_of(members[1]) == before
 
 
-@pytest.mark.slow
 def test_the_check_command_reports_corruption_in_both_the_wal_and_the_database(members: list[Path]) -> None:
     (log,) = (members[0] / "member" / "wal").glob("*.wal")
     data = bytearray(log.read_bytes())
@@ -96,7 +94,6 @@ def test_the_check_command_rejects_a_directory_without_member_data(tmp_path: Pat
     assert "nothing: no such directory" in run("check", tmp_path / "nothing").output
 
 
-@pytest.mark.slow
 def test_recover_warns_of_data_loss_when_only_a_minority_of_voters_survives(members: list[Path]) -> None:
     result = run("recover", members[0])
     assert result.exit_code == 0
@@ -107,7 +104,6 @@ def test_recover_warns_of_data_loss_when_only_a_minority_of_voters_survives(memb
     assert member_config(gather({"config-file": "m1.yaml"}, {}, read=lambda _: line)).force_new_cluster
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("command", [("recover",), ("utl", "wal", "dump")])
 def test_an_entry_from_a_newer_version_is_reported_without_a_traceback(
     members: list[Path], command: tuple[str, ...]
@@ -118,13 +114,11 @@ def test_an_entry_from_a_newer_version_is_reported_without_a_traceback(
     assert "operation 999 is unknown: a newer version of this program wrote it" in result.output
 
 
-@pytest.mark.slow(quick_cases=1)
 def test_recover_advises_a_normal_start_when_a_majority_of_voters_survives(members: list[Path]) -> None:
     result = run("recover", members[0], members[2])
     assert "2 of 3 voters survive, a majority. Start them normally: nothing is lost." in result.output
 
 
-@pytest.mark.slow
 def test_recover_rejects_data_dirs_from_different_clusters(members: list[Path], file: Path, tmp_path: Path) -> None:
     assert run("utl", "snapshot", "restore", file, "--data-dir", tmp_path / "other").exit_code == 0
     result = run("recover", members[0], tmp_path / "other")
@@ -132,7 +126,6 @@ def test_recover_rejects_data_dirs_from_different_clusters(members: list[Path], 
     assert "belong to different clusters" in result.output
 
 
-@pytest.mark.slow
 def test_wal_dump_prints_the_log_entries(members: list[Path]) -> None:
     lines = run("utl", "wal", "dump", members[1]).output.splitlines()
     assert "snapshot at entry 4, term 1, committed 5" in lines[0]
@@ -141,7 +134,6 @@ def test_wal_dump_prints_the_log_entries(members: list[Path]) -> None:
     assert len(run("utl", "wal", "dump", members[1], "--start-index", 6).output.splitlines()) == 2
 
 
-@pytest.mark.slow
 def test_exporting_a_stopped_member_includes_unapplied_wal_entries(members: list[Path], tmp_path: Path) -> None:
     assert run("utl", "export", members[1], tmp_path / "etcd.snap").exit_code == 0
     result = run("utl", "import", tmp_path / "etcd.snap", "--data-dir", tmp_path / "again")
@@ -150,7 +142,6 @@ def test_exporting_a_stopped_member_includes_unapplied_wal_entries(members: list
     assert "already exists" in run("utl", "export", members[1], tmp_path / "etcd.snap").output
 
 
-@pytest.mark.slow
 def test_wal_dump_prints_no_error_when_stdout_is_a_closed_pipe(members: list[Path]) -> None:
     reader, writer = os.pipe()
     os.close(reader)  # as `| head` does
@@ -160,7 +151,6 @@ def test_wal_dump_prints_no_error_when_stdout_is_a_closed_pipe(members: list[Pat
     assert done.stderr == ""
 
 
-@pytest.mark.slow(quick_cases=1)
 def test_wal_dump_does_not_take_a_separate_wal_for_a_damaged_one(members: list[Path], tmp_path: Path) -> None:
     (members[0] / "member" / "wal").rename(tmp_path / "wal")
     result = run("utl", "wal", "dump", members[0])

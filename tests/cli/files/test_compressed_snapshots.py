@@ -44,7 +44,6 @@ def assert_advises_unpacking(refused: Result) -> None:
     assert "if it is compressed or an archive, unpack it first" in refused.stderr
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.usefixtures("file")
 @pytest.mark.parametrize("suffix", PACKERS)
 def test_each_format_gets_the_same_advice(suffix: str) -> None:
@@ -53,7 +52,6 @@ def test_each_format_gets_the_same_advice(suffix: str) -> None:
     assert_advises_unpacking(run(f"snapshot status saved.{suffix}"))
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("file", ["etcd"], indirect=True)
 @pytest.mark.parametrize("line", READERS)
 def test_each_command_reads_the_unpacked_snapshot(file: Path, line: str) -> None:

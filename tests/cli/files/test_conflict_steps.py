@@ -11,8 +11,6 @@ from tests.node.remedies import error_of, write_witness
 from tests.node.space.real_disks import Lines, cluster_on
 from trioetcd.tools.standby.snapshots import read_position
 
-pytestmark = pytest.mark.slow
-
 
 async def split(cluster):
     """Return a forced member and the two former ones, which report a conflict."""

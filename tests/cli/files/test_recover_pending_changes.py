@@ -14,8 +14,6 @@ from trioetcd.api import messages as m
 from trioetcd.client import EtcdError
 from trioetcd.tools.standby.snapshots import read_position
 
-pytestmark = pytest.mark.slow
-
 
 async def log_without_quorum(cluster, lost, request):
     """Stop the lost members, let the leader log a change, and stop the others."""
@@ -89,7 +87,6 @@ async def test_a_majority_is_forced_if_it_would_commit_the_addition_of_a_missing
         await start_forced(cluster, advice)
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("change", ["add", "remove follower", "remove leader"])
 async def test_older_volumes_do_not_elect_a_leader_before_a_logged_change(autojump_clock, tmp_path, change):
     async with cluster_on(tmp_path, 3, Lines(), strict_reconfig_check=False) as cluster:

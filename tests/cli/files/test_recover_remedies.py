@@ -40,7 +40,6 @@ def links_in(directory):
     return [path for path in Path(directory).rglob("*") if path.is_symlink()]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3])
 async def test_recovering_because_the_other_members_have_no_quorum(autojump_clock, tmp_path, size):
     async with cluster_on(tmp_path, size, Lines()) as cluster:
@@ -59,7 +58,6 @@ async def test_recovering_because_the_other_members_have_no_quorum(autojump_cloc
         await join(cluster, damaged, survivor, is_wiped=False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "remedy"), [(2, "Start them normally"), (1, "Restart the other members if you can")])
 async def test_starting_a_majority(autojump_clock, tmp_path, count, remedy):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
@@ -73,7 +71,6 @@ async def test_starting_a_majority(autojump_clock, tmp_path, count, remedy):
         await cluster.members[1].client.put("later", "value")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["working directory", "earlier copy", "member", "member/db", "member/wal"])
 async def test_the_backup_is_a_complete_data_directory(autojump_clock, tmp_path, monkeypatch, state):
     async with cluster_on(tmp_path / "a folder", 2, Lines()) as cluster:
@@ -106,7 +103,6 @@ async def stop_with_separate_wals(cluster, folder):
     return [one.config for one in cluster.members]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("inside", ["nothing", "link", "unused directory"])
 async def test_the_backup_includes_a_separate_wal(autojump_clock, tmp_path, inside):
     async with cluster_on(tmp_path, 2, Lines()) as cluster:
@@ -124,7 +120,6 @@ async def test_the_backup_includes_a_separate_wal(autojump_clock, tmp_path, insi
         assert "1 of 2 voters survive" in run("recover", copy)
 
 
-@pytest.mark.slow
 async def test_wal_directories_are_paired_with_data_directories_in_order(autojump_clock, tmp_path):
     def recover(*wal_dirs):
         return run("recover", first.data_dir, second.data_dir, *(f"--wal-dir={one}" for one in wal_dirs))
@@ -141,7 +136,6 @@ async def test_wal_directories_are_paired_with_data_directories_in_order(autojum
         assert f"Check that {tmp_path} is the WAL of {second.data_dir}" in recover(first.wal_dir, tmp_path)
 
 
-@pytest.mark.slow
 async def test_forcing_a_member_through_its_configuration_file(autojump_clock, tmp_path):
     async with cluster_on(tmp_path, 2, Lines()) as cluster:
         await write_witness(cluster)
@@ -156,7 +150,6 @@ async def test_forcing_a_member_through_its_configuration_file(autojump_clock, t
             await member.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["restore a backup", "trioetcd member replace"])
 async def test_a_directory_that_is_lost_while_the_member_runs(autojump_clock, tmp_path, remedy):
     async with cluster_on(tmp_path, 1 if "backup" in remedy else 3, Lines()) as cluster:
@@ -177,7 +170,6 @@ async def test_a_directory_that_is_lost_while_the_member_runs(autojump_clock, tm
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 async def test_repeating_a_restore_that_lacked_the_wal_directory(autojump_clock, tmp_path):
     async def restore(*flags):
         member.config.data_dir.rename(tmp_path / f"aside{len(flags)}")
@@ -198,7 +190,6 @@ async def test_repeating_a_restore_that_lacked_the_wal_directory(autojump_clock,
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 def test_checking_again_with_the_wal_directory(file, tmp_path):
     data, flag = tmp_path / "data", f"--wal-dir={tmp_path / 'wal'}"
     run("utl", "snapshot", "restore", file, "--data-dir", data, flag)
@@ -213,7 +204,6 @@ def _unreadable_state(_):
     return stream + sha256(stream).digest()
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("file", ["former"], indirect=True)
 @pytest.mark.parametrize(
     ("damage", "remedy"),
@@ -235,7 +225,6 @@ def test_a_damaged_snapshot_is_replaced_or_accepted(file, tmp_path, damage, reme
     assert "revision 1000000002," in run("check", tmp_path / "data")
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("exists", [False, True], ids=["new", "empty"])
 def test_restoring_to_another_directory(file, tmp_path, exists):
     assert "to a new or empty directory" in run("utl", "snapshot", "restore", file, "--data-dir", tmp_path)
@@ -262,7 +251,6 @@ def test_installing_leveldb(file, tmp_path):
     assert "revision 1000000002," in run("check", tmp_path / "data")
 
 
-@pytest.mark.slow
 async def test_starting_a_standby_member_that_stopped_during_a_resync(autojump_clock, tmp_path, monkeypatch):
     def exported_revision():
         stopped = StoppedMember(

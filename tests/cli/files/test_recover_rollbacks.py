@@ -51,7 +51,6 @@ async def mark_after_100_writes(cluster):
     return lagging, marked, leader
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_marked_first", [False, True])
 async def test_a_marked_member_is_chosen_if_it_has_writes_that_the_other_lacks(
     autojump_clock, tmp_path, is_marked_first
@@ -78,8 +77,6 @@ async def restore_volumes_of_different_moments(cluster):
     return newest
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 async def test_volumes_of_different_moments_start_in_the_advised_order(autojump_clock, tmp_path, size):
     async with cluster_on(tmp_path, size, Lines()) as cluster:
@@ -98,7 +95,6 @@ async def test_volumes_of_different_moments_start_in_the_advised_order(autojump_
             assert await count_of(member, "between") == 10
 
 
-@pytest.mark.slow
 async def test_older_volumes_that_serve_first_are_marked_and_the_newest_recovers_the_cluster(autojump_clock, tmp_path):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
         newest = await restore_volumes_of_different_moments(cluster)
@@ -114,7 +110,6 @@ async def test_older_volumes_that_serve_first_are_marked_and_the_newest_recovers
         assert await count_of(await start_forced(cluster, recover(newest)), "between") == 10
 
 
-@pytest.mark.slow
 async def test_a_majority_that_lacks_the_writes_of_a_marked_member_is_not_called_complete(autojump_clock, tmp_path):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
         newest = await restore_volumes_of_different_moments(cluster)
@@ -124,7 +119,6 @@ async def test_a_majority_that_lacks_the_writes_of_a_marked_member_is_not_called
         assert await count_of(await start_forced(cluster, advice), "between") == 10
 
 
-@pytest.mark.slow
 async def test_members_serve_again_once_wrong_marks_are_removed(autojump_clock, tmp_path):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
         await write_witness(cluster)
@@ -138,7 +132,6 @@ async def test_members_serve_again_once_wrong_marks_are_removed(autojump_clock, 
             await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 async def test_removing_a_correct_mark_loses_an_acknowledged_write(autojump_clock, tmp_path):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
         lagging, marked, _ = await mark_after_100_writes(cluster)

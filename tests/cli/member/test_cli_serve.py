@@ -265,7 +265,6 @@ def test_unknown_flags_and_invalid_flag_values_are_reported_together(invoke: Any
     ]
 
 
-@pytest.mark.slow
 def test_help_lists_supported_flags_and_hides_unsupported_flags(invoke: Any) -> None:
     result = invoke("--help")
     assert result.exit_code == 0
@@ -274,7 +273,6 @@ def test_help_lists_supported_flags_and_hides_unsupported_flags(invoke: Any) -> 
     assert "--discovery-proxy" not in result.output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["version"], ["--version"], ["serve", "--version"]])
 def test_the_version_output_includes_the_compatible_etcd_version(arguments: list[str]) -> None:
     result = CliRunner().invoke(main, arguments)

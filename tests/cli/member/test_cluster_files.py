@@ -32,7 +32,6 @@ def state(path: Path | int) -> tuple[int, object]:
     return status.st_ino, sorted(os.listdir(path)) if os.path.isdir(path) else status.st_size  # noqa: PTH112, PTH208 # as above
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_put_back", [False, True], ids=["new", "put back from a copy"])
 def test_every_file_and_name_is_synced(tmp_path, monkeypatch, is_put_back):
     folder, synced = tmp_path / "parent" / "cluster", []

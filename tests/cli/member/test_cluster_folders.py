@@ -211,8 +211,6 @@ def assert_uses_own_data(original, folder):
     assert contents(folder) == settled
 
 
-@pytest.mark.slow(quick_cases=4)
-@pytest.mark.slow(unless={"journey": "moved"})
 @pytest.mark.parametrize(
     ("change", "journey"),
     sorted({*product(EDITS, ["copied", "moved"]), *product(["log elsewhere", "another token"], JOURNEYS)}),
@@ -223,8 +221,6 @@ def test_an_edited_folder_uses_its_own_data(change, journey, monkeypatch):
     assert_uses_own_data(original, JOURNEYS[journey](original))
 
 
-@pytest.mark.slow(quick_cases=4)
-@pytest.mark.slow(unless={"change": "log elsewhere"})
 @pytest.mark.parametrize("travel", [copy, move])
 @pytest.mark.parametrize("is_original", [True, False])
 @pytest.mark.parametrize("change", EDITS)
@@ -236,7 +232,6 @@ def test_a_folder_of_an_earlier_release_uses_its_own_data(change, is_original, t
     assert_uses_own_data(original, travel(original, "new"))
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("travel", [copy, move])
 @pytest.mark.parametrize("save", SAVES)
 def test_a_file_that_was_saved_in_another_style_is_corrected(save, travel):
@@ -277,7 +272,6 @@ def test_a_moved_folder_keeps_what_it_has_outside(place):
     assert segment(start(move(original, "new"))).read_text() == "data"
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("place", OUTSIDE)
 def test_a_copy_that_shares_something_outside_is_refused_until_it_has_its_own(place):
     OUTSIDE[place](original := created())
@@ -344,7 +338,6 @@ def test_a_folder_may_use_the_data_in_a_copy_of_itself():
     assert start(original).data_dir == fast / "m1"
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize("move_out", [move_data, move_wal])
 def test_a_copy_may_keep_its_own_data_inside_the_original(move_out, is_older):
@@ -448,7 +441,6 @@ def test_a_members_file_without_its_folder_keeps_its_paths(capsys):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_serving_a_copy_leaves_the_original_unchanged():
     start("original")
     shutil.copytree("original", "copy")

@@ -50,7 +50,6 @@ def test_other_messages_and_other_members_are_left_alone() -> None:
     assert adapt_to_pod(message, "trioetcd-3", {"POD_NAME": "trioetcd-3"}) == message
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_an_extra_replica_is_not_told_to_take_the_name_of_a_member(tmp_path: Path) -> None:
     flags = ["--name=trioetcd-3", f"--data-dir={tmp_path}", "--initial-cluster=trioetcd-0=http://127.0.0.1:1"]

@@ -40,7 +40,6 @@ def test_a_writable_log_file_is_accepted(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["files", "--auto-tls"])
 def test_the_grpc_proxy_serves_with_the_suggested_flags(tmp_path: Path, remedy: str) -> None:
     authority = Authority(trustme.CA(key_type=trustme.KeyType.ECDSA), tmp_path)
@@ -67,7 +66,6 @@ def test_the_grpc_proxy_serves_with_the_suggested_flags(tmp_path: Path, remedy: 
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_both_suggested_commands_replace_the_v2_proxy() -> None:
     serve = [sys.executable, "-m", "trioetcd", "serve", "--proxy=on"]
     refusal = subprocess.run(serve, capture_output=True, text=True, check=False, timeout=60).stderr

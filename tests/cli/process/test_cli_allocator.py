@@ -24,7 +24,6 @@ print(sum(count_faults() for _ in range(10)) / first)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("environment", "is_reused"),
     [
@@ -57,7 +56,6 @@ serve_production({"memory-limit-bytes": sys.argv[1]})
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("limit_bytes", "is_returned"), [(256 << 20, True), (512 << 20, False)])
 def test_a_burst_leaves_no_holes_in_the_heap_under_a_small_limit(tmp_path, limit_bytes, is_returned) -> None:
     output = subprocess.check_output([sys.executable, "-c", SERVING, str(limit_bytes)], cwd=tmp_path, env={}, text=True)
@@ -98,7 +96,6 @@ trio.run(main, clock=(clock := trio.testing.MockClock()))
 """
 
 
-@pytest.mark.slow
 def test_the_memory_of_long_and_short_bursts_is_returned_to_the_kernel() -> None:
     output = subprocess.check_output([sys.executable, "-c", BURSTS], env={}, text=True)
     assert [int(released) > 50 for released in output.split()] == [True, True], output

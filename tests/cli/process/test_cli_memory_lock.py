@@ -21,7 +21,6 @@ print(Path("/proc/self/status").read_text())
 """
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="locking pages on first use is a feature of Linux")
 def test_mlock_either_succeeds_or_fails_with_a_ulimit_hint() -> None:
     said = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True).stdout
@@ -30,7 +29,6 @@ def test_mlock_either_succeeds_or_fails_with_a_ulimit_hint() -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_member_that_cannot_lock_its_memory_starts_without_the_flag(tmp_path: Path) -> None:
     member = lone_member("trioetcd", tmp_path, extra=["--memory-mlock"])
     member.wrapper = [require("prlimit"), "--memlock=0"]
@@ -62,7 +60,6 @@ trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="locking pages on first use is a feature of Linux")
 def test_new_memory_is_locked_but_mapped_tables_are_not(tmp_path: Path) -> None:
     command = [sys.executable, "-c", MAPPING_PROGRAM, str(tmp_path / "table")]

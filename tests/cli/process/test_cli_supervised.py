@@ -20,7 +20,6 @@ from trioetcd.testing.server import MemoryServer
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
 def test_a_refused_start_is_logged_at_level_fatal(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)
     with socket.create_server(server.address):
@@ -31,7 +30,6 @@ def test_a_refused_start_is_logged_at_level_fatal(tmp_path: Path) -> None:
     assert printed == f"trioetcd: {json.loads(event)['reason']}"
 
 
-@pytest.mark.slow
 def test_an_invalid_flag_is_not_logged_at_level_fatal(tmp_path: Path) -> None:
     """Bitnami's script deletes the data directory after a fatal line, which a typo does not justify."""
     server = lone_member("trioetcd", tmp_path, extra=["--election-timeout=200"])
@@ -40,7 +38,6 @@ def test_an_invalid_flag_is_not_logged_at_level_fatal(tmp_path: Path) -> None:
     assert "fatal" not in server.log_tail()
 
 
-@pytest.mark.slow
 def test_a_member_started_as_etcd_has_that_name_in_the_process_list(tmp_path: Path) -> None:
     server, link = lone_member("trioetcd", tmp_path), tmp_path / "etcd"
     link.symlink_to(Path(sys.executable).with_name("trioetcd"))
@@ -52,7 +49,6 @@ def test_a_member_started_as_etcd_has_that_name_in_the_process_list(tmp_path: Pa
         assert "PATH=" in (process / "environ").read_text()
 
 
-@pytest.mark.slow
 def test_the_watchdog_is_not_armed_before_the_member_is_ready(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
@@ -66,7 +62,6 @@ def test_the_watchdog_is_not_armed_before_the_member_is_ready(tmp_path: Path) ->
                 process.kill()
 
 
-@pytest.mark.slow
 def test_a_request_limit_above_the_maximum_refuses_the_request_and_not_the_start(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path, extra=[f"--max-request-bytes={100 << 20}"])
 
@@ -83,7 +78,6 @@ def test_a_request_limit_above_the_maximum_refuses_the_request_and_not_the_start
     assert "--max-request-bytes=104857600 is above the maximum" in server.log_path.read_text()
 
 
-@pytest.mark.slow
 def test_a_member_that_waits_for_discovery_stops_at_the_first_signal(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     flags = ["--initial-cluster=", f"--discovery-endpoints=127.0.0.1:{port}", "--discovery-token=t"]
@@ -135,7 +129,6 @@ def test_a_sigterm_that_the_image_held_back_during_startup_stops_the_program() -
     assert subprocess.run(line, capture_output=True, check=False).returncode == 128 + signal.SIGTERM
 
 
-@pytest.mark.slow
 def test_the_log_cannot_go_to_another_file_if_standard_error_is_closed(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)
     server.wrapper = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh"]

@@ -3,7 +3,6 @@
 import os
 import re
 import resource
-import shutil
 import signal
 import socket
 import subprocess
@@ -15,7 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.harness.servers import lone_member
-from tests.harness.tiers import require
+from tests.harness.tiers import require, require_root
 from trioetcd.cli.process.systemd import ServiceManager
 from trioetcd.log import null_logger
 
@@ -23,7 +22,6 @@ UNIT = Path(__file__).parents[3] / "contrib" / "systemd" / "trioetcd.service"
 PYTHON = f'"{sys.executable}"'  # systemd splits an unquoted path at spaces
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_member_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) -> None:
     server = lone_member("trioetcd", tmp_path)
@@ -95,12 +93,12 @@ wait $manager  # it takes its groups of processes away
 """Runs a private systemd user instance in temporary namespaces."""
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_real_systemd_starts_and_stops_the_unit() -> None:
     """systemd is notified when the member is ready, and the data is in the unit's state directory."""
-    if os.geteuid() or not all(map(shutil.which, ("systemctl", "unshare", "curl", "ip"))):
-        pytest.skip("needs root for namespaces, and systemd, unshare, curl and ip")
+    require_root()
+    for program in ("systemctl", "unshare", "curl", "ip"):
+        require(program)
     unit = UNIT.read_text().replace("/usr/local/bin/trioetcd", f"{PYTHON} -m trioetcd")
     unit = re.sub(r"^(User|Protect\w+|PrivateTmp)=.*", "", unit, flags=re.MULTILINE)  # these need the system instance
     namespaces = ["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--cgroup"]

@@ -37,8 +37,6 @@ def started(kind: str, member: Server, *flags: str, ulimit: str = "-n") -> Itera
             process.kill()
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "ulimit"),
     [("gateway", "-S -n 200"), ("grpc-proxy", "-S -n 200"), ("grpc-proxy", "-n 200")],
@@ -55,7 +53,6 @@ def test_idle_clients_do_not_use_up_the_file_descriptors(member: Server, kind: s
             assert connection.request("GET", "/health").status == 200
 
 
-@pytest.mark.slow
 def test_zero_limits_and_an_empty_host_mean_what_they_do_in_etcd(member: Server) -> None:
     (port,) = free_ports(1)
     flags = (f"--listen-addr=:{port}", "--max-concurrent-streams=0", "--max-send-bytes=0")
@@ -64,7 +61,6 @@ def test_zero_limits_and_an_empty_host_mean_what_they_do_in_etcd(member: Server)
         assert client.get("large").kvs[0].value == bytes(1_000_000)
 
 
-@pytest.mark.slow
 def test_limits_that_stand_for_unlimited_are_accepted(member: Server) -> None:
     (port,) = free_ports(1)
     flags = (f"--listen-addr=127.0.0.1:{port}", f"--max-send-bytes={2**63 - 1}", "--self-signed-cert-validity=3650")
@@ -95,7 +91,6 @@ def refusal(line: str) -> str:
     return result.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["gateway", "grpc-proxy"])
 @pytest.mark.parametrize("host", ["127.0.0.1", ""])
 def test_an_endpoint_that_is_the_listen_address_is_refused(kind: str, host: str) -> None:
@@ -104,12 +99,10 @@ def test_an_endpoint_that_is_the_listen_address_is_refused(kind: str, host: str)
         assert "own address" in refusal(f"{kind} start --listen-addr={host}:{port} --endpoints=localhost:{port}")
 
 
-@pytest.mark.slow
 def test_a_client_certificate_without_its_key_is_refused() -> None:
     assert "--cert and --key must be used together" in refusal("grpc-proxy start --cert=proxy.pem")
 
 
-@pytest.mark.slow
 def test_the_ca_file_may_be_a_pipe() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:  # listening comes after the last use of the file
         flags = f"--listen-addr=127.0.0.1:{taken.getsockname()[1]} --endpoints=127.0.0.1:1"

@@ -12,7 +12,7 @@ import trustme
 from tests.harness.servers import free_ports, http_connection, lone_member, running
 from tests.net.tls.authority import Authority
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def post(port: int, path: str, body: dict[str, object]) -> str:

@@ -39,7 +39,6 @@ def clusters() -> Iterator[Clusters]:
         yield clusters
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "advice", "corrected"),
     [
@@ -59,7 +58,6 @@ def test_promote_succeeds_with_the_flags_that_its_usage_error_names(
         assert client.get_value("k") == b"v"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "flag"), [("SOURCE --fence-source", "--bump-revision=5"), ("--force", "--max-pause=5s")]
 )
@@ -69,7 +67,6 @@ def test_promote_warns_of_a_flag_that_belongs_to_its_other_mode(clusters: Cluste
     assert "Promoted" in output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [
@@ -85,7 +82,6 @@ def test_the_former_source_becomes_a_standby_after_a_promotion(clusters: Cluster
         assert client.get("k", serializable=True).kvs
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a", "_hidden", "_hidden/a"])
 def test_a_promotion_does_not_drop_v2_keys_silently(clusters: Clusters, name: str) -> None:
     with Connection((clusters.source.host, clusters.source.port)) as connection:
@@ -94,7 +90,6 @@ def test_a_promotion_does_not_drop_v2_keys_silently(clusters: Clusters, name: st
     assert "Promoted" in clusters.run(f"promote SOURCE --fence-source {flag}")
 
 
-@pytest.mark.slow
 def test_a_source_whose_v2_keys_were_deleted_is_promoted(clusters: Clusters) -> None:
     with Connection((clusters.source.host, clusters.source.port)) as connection:
         assert connection.request("PUT", "/v2/keys/_hidden?value=1").status == 201
@@ -102,7 +97,6 @@ def test_a_source_whose_v2_keys_were_deleted_is_promoted(clusters: Clusters) -> 
     assert "Promoted" in clusters.run("promote SOURCE --fence-source")
 
 
-@pytest.mark.slow
 def test_a_source_that_does_not_report_its_v2_keys_is_judged_by_their_listing(clusters: Clusters, monkeypatch) -> None:
     monkeypatch.setattr("trioetcd.node.service.standby.V2Keys", SimpleNamespace(SOME=0, NONE=0))
     with Connection((clusters.source.host, clusters.source.port)) as connection:
@@ -113,7 +107,6 @@ def test_a_source_that_does_not_report_its_v2_keys_is_judged_by_their_listing(cl
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_status_shows_that_an_interrupted_promotion_had_no_effect(clusters: Clusters) -> None:
     command = [sys.executable, "-m", "trioetcd", *clusters.arguments("promote SOURCE --fence-source")]
     done = subprocess.run([*command, "--switch=kill $PPID; sleep 60"], capture_output=True, text=True, check=False)
@@ -123,7 +116,6 @@ def test_status_shows_that_an_interrupted_promotion_had_no_effect(clusters: Clus
     assert "Promoted" in clusters.run("promote SOURCE --fence-source")
 
 
-@pytest.mark.slow
 def test_the_sources_own_certificate_does_not_turn_verification_back_on() -> None:
     with MemoryServer(tls="mutual") as source, MemoryServer(2) as standby:
         with source.connect() as client:
@@ -134,7 +126,6 @@ def test_the_sources_own_certificate_does_not_turn_verification_back_on() -> Non
         )
 
 
-@pytest.mark.slow
 def test_empty_source_endpoints_do_not_skip_the_check_of_a_forced_promotion(clusters: Clusters) -> None:
     """That is what the documented command passes if `$SOURCE` is not set."""
     assert "--source-endpoints is empty" in clusters.run("promote --force --source-endpoints=", fails=True)

@@ -28,7 +28,6 @@ async def test_cancellation_kills_the_child_processes_of_the_switch_script(tmp_p
             assert await pipe.receive_some() == b""
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process adopt orphans")
 async def test_a_zombie_that_nobody_removes_counts_as_stopped(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     """The first process of a container inherits the orphans, and may never wait for them."""

@@ -43,7 +43,6 @@ async def fail_to_open(*_: object) -> None:
     raise Unavailable(Code.UNAVAILABLE, "no leader")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "can_open", "outcome", "output"),
     [(1, True, "fence was lifted", b""), (0, False, "fence was lifted", b""), (0, True, "Promoted", b"running\n")],
@@ -73,7 +72,6 @@ def test_a_child_of_the_switch_outlives_only_a_successful_promotion(
     assert child_output.read(100) == output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["fence was lifted", "stays fenced", ""])
 async def test_the_switch_is_stopped_under_the_fence_and_only_if_the_standby_cannot_have_been_promoted(
     autojump_clock: MockClock, pair: Pair, outcome: str

@@ -55,14 +55,11 @@ run_together(first_calls, 2)
 
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda transport: transport == "json")
 def test_threads_can_make_their_first_calls_concurrently(flavor, transport, pytestconfig):
     with MemoryServer() as etcd:
         command = [sys.executable, "-c", PRELUDE + CLIENTS, flavor, transport, etcd.endpoints[0]]
         subprocess.run(command, cwd=pytestconfig.rootpath, check=True)
 
 
-@pytest.mark.slow
 def test_two_embedded_members_can_start_concurrently(tmp_path):
     subprocess.run([sys.executable, "-c", PRELUDE + EMBEDS], cwd=tmp_path, check=True)

@@ -71,11 +71,8 @@ def advance(step, thread, goals):
         assert all(wait_any(results, PATIENCE_SECONDS) for owner, results in goals.copy() if owner is thread)
 
 
-@pytest.mark.slow(unless={"step": "finished"})
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("name", NAMES)
-@pytest.mark.slow(quick_cases=8)
-@pytest.mark.long(when=lambda step: step != "running")
 def test_an_asyncio_task_can_be_cancelled_in_each_turn_of_its_loop(etcd, goals, name, step):
     async def cancel_after(turns, case, thread):
         task = asyncio.ensure_future(case.call())
@@ -104,12 +101,9 @@ def test_an_asyncio_task_can_be_cancelled_in_each_turn_of_its_loop(etcd, goals, 
     asyncio.run(main())
 
 
-@pytest.mark.slow(unless={"step": "finished"})
 @pytest.mark.parametrize("cause", [KeyboardInterrupt, TimeoutError])
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("name", [name for name in NAMES if name != "Client.transact"])  # its function is async
-@pytest.mark.slow(quick_cases=12)
-@pytest.mark.long(when=lambda step: step != "running")
 def test_a_blocking_call_can_be_interrupted_in_each_handoff(etcd, goals, name, step, cause):
     async def interrupt_at(handoff, case, root):
         thread, results, submitted, interrupted = root.target.runner.thread, [], itertools.count(), []

@@ -67,7 +67,6 @@ def in_client_thread(client, function):
 # -- finalizers and signal handlers
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("block", BLOCKS)
 def test_collecting_an_unfinished_block_in_the_client_thread_closes_the_block(etcd, block):
     def follow():
@@ -138,7 +137,6 @@ except RuntimeError:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("script", [IN_A_MIRROR_READ, IN_A_CALL], ids=["mirror", "call"])
 def test_a_signal_handler_can_use_the_client_that_it_interrupted(etcd, script):
@@ -172,7 +170,6 @@ def test_a_lost_lock_fails_only_the_request_that_holds_it(etcd):
 # -- shutdown
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("ending", ["cancelled", "running", "scope"])
 def test_leaving_an_asyncio_client_revokes_the_leases_of_other_tasks(etcd, ending):
     async def campaign(client, elected):

@@ -97,7 +97,6 @@ for start in (use_blocking, embed("data").__enter__, lambda: asyncio.run(use_asy
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "options"),
     [("", ""), ("import trioetcd.client.blocking", ""), ("", "thread=False"), ("", "aggressive=False")],

@@ -79,7 +79,6 @@ def run(program, etcd, *arguments, cwd=None):
     return done.stdout.splitlines()
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @pytest.mark.parametrize("held", ["module", "handler"])
 @for_each_client
@@ -94,7 +93,6 @@ async def test_calls_and_close_return_while_the_caller_holds_a_lock_of_logging(f
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("held", ["module", "handler"])
 def test_an_embedded_member_serves_a_caller_that_holds_a_lock_of_logging(tmp_path, held):
     records = []
@@ -107,7 +105,6 @@ def test_an_embedded_member_serves_a_caller_that_holds_a_lock_of_logging(tmp_pat
     assert any("ready to serve" in one.getMessage() for one in records if one.name == "trioetcd")
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_slow_handler_has_received_every_record_in_order_once_the_client_is_closed(flavor, etcd):
     messages = []
@@ -123,7 +120,6 @@ async def test_a_slow_handler_has_received_every_record_in_order_once_the_client
         assert [f"k/{number}" in message for number, message in enumerate(messages[1:])] == [True] * 5
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_call_returns_after_its_records_have_been_emitted(flavor, etcd, monkeypatch):
     """Tests read `caplog` right after a call."""
@@ -142,7 +138,6 @@ async def test_a_call_returns_after_its_records_have_been_emitted(flavor, etcd, 
                 assert modules == ["contact", "mirror"]
 
 
-@pytest.mark.slow
 def test_an_asyncio_client_closes_while_the_clock_of_its_loop_is_frozen(etcd):
     records, is_closing = [], threading.Event()
 
@@ -290,7 +285,6 @@ with handler.lock:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_forked_child_emits_only_its_own_records_and_the_parent_emits_its_own_at_exit(etcd):
     assert run(FORKING, etcd) == ["child True", "parent True"]
@@ -317,7 +311,6 @@ with logging._lock:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_no_lazy_import_in_the_clients_thread_needs_the_lock_of_logging():
     with MemoryServer(tls=True) as etcd:
@@ -350,7 +343,6 @@ class EtcdHandler(logging.Handler):
 }
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_django_starts_with_a_logging_setting_that_reads_a_key(etcd, tmp_path):
     for name, code in DJANGO_FILES.items():
@@ -377,7 +369,6 @@ def test_a_handler_needs_no_lock():
             proceed.set()
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["asyncio", "blocking"])
 def test_closing_a_client_does_not_wait_for_the_records_of_another(etcd, name):
     may_emit, has_given_up = threading.Event(), threading.Event()
@@ -397,7 +388,6 @@ def test_closing_a_client_does_not_wait_for_the_records_of_another(etcd, name):
         may_emit.set()
 
 
-@pytest.mark.slow
 def test_a_simulation_does_not_wait_for_the_records_of_a_real_client():
     may_emit, logger = threading.Event(), logging.Logger("earlier client")  # noqa: LOG001 # private to this test
     logger.addFilter(lambda _: may_emit.wait(PATIENCE_SECONDS))

@@ -136,7 +136,6 @@ def test_a_mirror_does_not_keep_loops_that_were_dropped_without_closing(opened):
     asyncio.run(write())
 
 
-@pytest.mark.slow
 def test_an_idle_loop_queues_a_bounded_number_of_updates_and_then_catches_up(opened):
     client, mirror = opened
 
@@ -181,7 +180,6 @@ client.close()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_worker_that_was_forked_without_hooks_resolves_host_names(etcd):
     command = [sys.executable, "-c", FORKING_AS_UWSGI, str(etcd.port)]

@@ -61,7 +61,6 @@ def run(script: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "options"),
     [("", ""), ("import trioetcd.client.blocking", ""), ("", "select=True"), ("", "thread=True")],
@@ -73,7 +72,6 @@ def test_starting_under_eventlet_names_it_and_suggests_other_workers(before: str
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize("before", ["", "freezegun.freeze_time('2001-01-01').start()"], ids=["later", "at-import"])
 def test_freezegun_does_not_expire_a_held_lock(before: str) -> None:
     done = run(UNDER_FREEZEGUN.format(before=before))
@@ -81,7 +79,6 @@ def test_freezegun_does_not_expire_a_held_lock(before: str) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_trio_lock_that_freezegun_expires_names_a_remedy_that_works() -> None:
     done = run(TRIO_UNDER_FREEZEGUN)
     *errors, last = done.stdout.splitlines()

@@ -33,7 +33,6 @@ def test_the_asyncio_client_and_its_objects_do_too():
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.skipif("fork" not in multiprocessing.get_all_start_methods(), reason="Windows has no fork")

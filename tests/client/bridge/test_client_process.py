@@ -43,7 +43,6 @@ with connect(sys.argv[1:], random=random.Random(1)) as client:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_forked_child_reconnects_and_does_not_release_a_lock_held_by_the_parent() -> None:
     with MemoryServer() as etcd:
@@ -74,7 +73,6 @@ def get_interrupted(queue: blocking.Queue, step: int) -> tuple[bytes | None, boo
     return item, bool(fired)
 
 
-@pytest.mark.slow
 def test_ctrl_c_at_any_point_of_queue_get_loses_no_item() -> None:
     with MemoryServer() as etcd, etcd.connect() as client:
         queue = client.queue("q")
@@ -102,7 +100,6 @@ signal.alarm(20)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_program_exits_cleanly_with_a_client_context_manager_still_open() -> None:
     with MemoryServer() as etcd:
@@ -111,7 +108,6 @@ def test_a_program_exits_cleanly_with_a_client_context_manager_still_open() -> N
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_cli_write_skips_an_endpoint_that_closes_every_new_connection() -> None:
     with MemoryServer(3) as etcd:

@@ -123,7 +123,6 @@ def assert_nothing_is_held(client):
     wait_for(is_clean, "the block to exit", seconds_max=PATIENCE_SECONDS, every=0.001)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("name", MAKERS)
 @pytest.mark.parametrize("use", [in_statement, in_function])
 def test_a_block_ends_if_a_handler_raises_as_exit_begins(client, name, use):
@@ -134,13 +133,6 @@ def test_a_block_ends_if_a_handler_raises_as_exit_begins(client, name, use):
     assert client.queue("q").qsize() == 1
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
-@pytest.mark.long(
-    when=lambda use, name: (
-        name not in {in_statement: ("lock", "campaign", "register"), in_coroutine: ("lock",)}.get(use, ())
-    )
-)
 @pytest.mark.parametrize("name", MAKERS)
 @pytest.mark.parametrize("use", [in_statement, in_failing_statement, in_function, in_generator, in_coroutine])
 @pytest.mark.usefixtures("without_collector")
@@ -158,7 +150,6 @@ def test_each_call_of_entry_and_exit_is_interrupted_in_turn(client, name, use):
     assert step > 50
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("without_collector")
 @pytest.mark.parametrize("method", ["acquire", "release"])
 def test_an_interrupted_method_leaves_a_lock_that_is_free_or_can_be_released(client, method):
@@ -184,7 +175,6 @@ def test_a_client_closes_if_a_handler_raises_as_exit_begins(etcd, client):
     assert client.lock("l").acquire(timeout=PATIENCE_SECONDS)
 
 
-@pytest.mark.slow
 def test_an_embedded_member_stops_if_a_handler_raises_as_exit_begins(tmp_path):
     errors = interrupted(partial(in_statement, embed(tmp_path)), at_exit)
     assert errors
@@ -240,8 +230,6 @@ def test_a_refused_second_entry_does_not_end_the_first(client, name):
 
 
 @pytest.mark.process
-@pytest.mark.slow
-@pytest.mark.long(when=lambda count: count > 300)
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("version", "count"), [("current", 300), ("current", 10_000), (NEWEST_PYTHON, 10_000)])
 def test_blocks_under_random_signals_leave_nothing_behind(etcd, tmp_path, version, count):

@@ -216,7 +216,6 @@ def test_a_result_that_arrives_during_asyncio_cancellation_is_not_lost(thread: T
     assert got == ["came"] * 3
 
 
-@pytest.mark.slow
 def test_the_blocking_client_propagates_exceptions_unchanged(client: blocking.Client) -> None:
     with pytest.raises(trio_api.LeaseNotFound):
         client.put("k", "v", lease=1)

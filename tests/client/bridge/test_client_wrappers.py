@@ -16,7 +16,6 @@ from trioetcd.testing.server import MemoryServer
 KEYS = [b"k/%03d" % number for number in range(100)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("module", ["aio", "blocking"])
 def test_the_generated_module_is_up_to_date(module):
     is_current = wrappers.path_of(module).read_text() == wrappers.generate(module)
@@ -69,7 +68,6 @@ def crossings(monkeypatch):
     return calls
 
 
-@pytest.mark.slow
 @for_each_client
 async def test_a_backlog_of_watch_responses_is_delivered_as_one_batch(flavor, etcd, crossings):
     async with flavor.connect(etcd.endpoints) as root:

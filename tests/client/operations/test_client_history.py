@@ -46,8 +46,6 @@ async def write_five(client):
     return [(number + 2, "PUT", b"k", b"%d" % number) for number in range(5)]
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_history_matches_the_model(autojump_clock, replay_limit, seed):
     async def disturb(victim, kills, compacts):
@@ -101,8 +99,6 @@ async def test_a_start_revision_must_be_retained(autojump_clock):
             await changes_of(cluster.client, "k", start_revision=10)
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 async def test_a_slow_replay_is_not_taken_for_an_end_or_a_failure(autojump_clock, replay_limit):
     async def release():
         await trio.sleep(40)
@@ -116,8 +112,6 @@ async def test_a_slow_replay_is_not_taken_for_an_end_or_a_failure(autojump_clock
         assert replay_limit["revision"] is None
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("is_root", [True, False])
 async def test_a_member_whose_replays_all_wait_is_not_refused(autojump_clock, monkeypatch, is_root):
     """A member finishes replaying a large deletion, even for a cancelled watch, before it starts another replay."""
@@ -135,7 +129,6 @@ async def test_a_member_whose_replays_all_wait_is_not_refused(autojump_clock, mo
         assert await changes_of(client, "k") == written
 
 
-@pytest.mark.slow
 async def test_a_server_that_ignores_progress_requests_is_reported(autojump_clock, monkeypatch):
     monkeypatch.setattr(WatchHub, "request_progress", lambda *_: None)
     unknown = METHODS[StandbyRequest]._replace(json_path="/v3/unknown", grpc_path="/unknown/Unknown")
@@ -159,7 +152,6 @@ async def test_progress_that_precedes_the_creation_is_ignored(autojump_clock, mo
         assert await write_five(cluster.client) == await changes_of(cluster.client, "k")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("error", [Unavailable, RolledBack])
 async def test_a_lost_cluster_does_not_look_like_the_end(autojump_clock, replay_limit, error):
     async with MemoryCluster(1) as cluster, reader_of(cluster, cluster.members) as reader:
@@ -175,7 +167,6 @@ async def test_a_lost_cluster_does_not_look_like_the_end(autojump_clock, replay_
                 _ = [event async for event in history]
 
 
-@pytest.mark.slow
 async def test_a_member_that_is_still_building_a_replay_keeps_its_stream(autojump_clock, replay_limit, monkeypatch):
     async def release():
         await trio.sleep(60)
@@ -195,7 +186,6 @@ async def test_a_member_that_is_still_building_a_replay_keeps_its_stream(autojum
     assert len(hubs) == 1
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("max_txn_ops", [1, 128])
 async def test_deleted_values_are_read_until_a_compaction_overtakes_them(autojump_clock, max_txn_ops):
     async with MemoryCluster(1, max_txn_ops=max_txn_ops) as cluster:

@@ -13,12 +13,11 @@ from tests.harness.servers import cluster_of, command_of, etcd_binary, free_port
 from trioetcd.api import messages as m
 from trioetcd.client import PermissionDenied, Unimplemented, blocking, connect
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 needs_old_etcd = pytest.mark.skipif(etcd_binary() is None, reason="etcd is not installed")
 KINDS = ["trioetcd", "newest-etcd"]
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_history_matches_the_model(tmp_path, kind):
     async def kill():
@@ -109,7 +108,6 @@ async def test_the_proxy_of_etcd_is_refused(tmp_path, kind):
                 await changes_of(client, "k")
 
 
-@pytest.mark.long
 async def test_memory_does_not_grow_with_the_history(tmp_path):
     async def peak_bytes(transport, count):
         async with connect(server.client_url, transport=transport) as client:

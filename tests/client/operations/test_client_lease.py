@@ -17,7 +17,6 @@ from trioetcd.testing.member import open_client
 pytestmark = pytest.mark.usefixtures("transport")
 
 
-@pytest.mark.slow
 async def test_a_lease_context_keeps_the_lease_alive_and_revokes_it_on_exit(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         async with cluster.client.lease(5) as lease:
@@ -30,7 +29,6 @@ async def test_a_lease_context_keeps_the_lease_alive_and_revokes_it_on_exit(auto
         assert (await cluster.client.leases()).leases == []
 
 
-@pytest.mark.slow
 async def test_a_lease_survives_leader_changes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, cluster.client.lease(5) as lease:
         await cluster.client.put("k", "v", lease=lease.id)
@@ -42,7 +40,6 @@ async def test_a_lease_survives_leader_changes(autojump_clock: MockClock) -> Non
         assert (await cluster.client.get("k")).count == 1
 
 
-@pytest.mark.slow(unless={"transport": "grpc"})
 async def test_losing_a_lease_cancels_the_code_inside_the_lease_context(autojump_clock: MockClock) -> None:
     async def block(client: etcd.Client) -> None:
         async with client.lease(6, lease_id=0x42) as lease:
@@ -62,7 +59,6 @@ async def test_losing_a_lease_cancels_the_code_inside_the_lease_context(autojump
         assert trio.current_time() - revoked_at[0] <= 2.1
 
 
-@pytest.mark.slow
 async def test_a_partitioned_client_raises_a_lease_lost_error_before_the_lease_expires(
     autojump_clock: MockClock,
 ) -> None:
@@ -213,7 +209,6 @@ async def test_cancelling_the_scope_around_a_client_still_revokes_the_leases_of_
         assert (await cluster.client.leases()).leases == []
 
 
-@pytest.mark.slow
 async def test_low_level_lease_calls_and_member_list_work(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client

@@ -41,8 +41,6 @@ async def disturb(cluster: MemoryCluster, followers: list[Follower], random: Ran
                     continue  # no leader, or already compacted
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -> None:
     random = Random(7)
     async with MemoryCluster(3, seed=7) as cluster:
@@ -71,7 +69,6 @@ async def test_a_watch_delivers_ten_thousand_events(autojump_clock: MockClock) -
             faults.cancel_scope.cancel()
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_a_reconnecting_watch_raises_a_compacted_error_instead_of_skipping_events(
     autojump_clock: MockClock,
 ) -> None:

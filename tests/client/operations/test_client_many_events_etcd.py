@@ -13,7 +13,7 @@ from trioetcd import client as etcd
 from trioetcd.api import messages as m
 from trioetcd.client.transport.link import Transport
 
-pytestmark = [pytest.mark.conformance, pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.conformance, pytest.mark.process]
 
 TRANSACTIONS = 200  # 50 keys each
 BETWEEN_FAULTS = 33
@@ -126,7 +126,6 @@ class Faults:
                 await trio.sleep(0.05)
 
 
-@pytest.mark.long(when=lambda kind: kind == "etcd")
 @pytest.mark.parametrize(("kind", "transport"), [("etcd", "json"), ("newest-etcd", "grpc")])
 async def test_a_watch_delivers_ten_thousand_events_from_etcd(kind: str, transport: Transport, tmp_path: Path) -> None:
     if kind == "etcd" and etcd_binary() is None:

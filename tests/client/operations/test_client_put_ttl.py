@@ -11,7 +11,6 @@ from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_key_outlasts_its_client_and_expires_unless_it_is_rewritten(flavor):
     with MemoryServer() as etcd:
@@ -32,7 +31,6 @@ async def lease_count(client):
     return len((await client.leases()).leases)
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_repeated_put_leaves_one_lease_for_each_key(flavor):
     with MemoryServer() as etcd:
@@ -72,7 +70,6 @@ async def test_a_program_may_revoke_the_previous_lease_itself(autojump_clock, se
         assert (await lease_count(client), await client.get_value("k")) == (1, b"new")
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("seconds", [0, 0.01, 0.02, 0.03, 1])
 async def test_a_program_may_promptly_attach_a_key_to_the_previous_lease(autojump_clock, seconds):
     async with VirtualEtcd(1, latency=0.01).running() as etcd, etcd.connect() as client:
@@ -117,7 +114,6 @@ async def test_a_refused_put_leaves_no_key_and_no_lease(autojump_clock):
             assert ((await client.leases()).leases, await client.get_value("k")) == ([], None)
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_conditional_put_expires_and_a_duplicate_neither_extends_it_nor_leaves_a_lease(flavor):
     with MemoryServer() as etcd:

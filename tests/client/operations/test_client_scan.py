@@ -55,7 +55,6 @@ class Store:
         return m.RangeResponse(m.ResponseHeader(revision=7), kvs, more=count > len(kvs), count=count)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 async def test_a_large_scan_does_not_make_the_server_count_the_rest_for_each_page(shape: str) -> None:
     store = Store(shape, 150_000)
@@ -65,7 +64,6 @@ async def test_a_large_scan_does_not_make_the_server_count_the_rest_for_each_pag
     assert store.requests <= 1.15 * 600
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("shape", "prefix"), [("decimal", b"k/"), ("folders", b"/registry/a/"), ("binary", b"")])
 async def test_a_large_listing_has_every_entry(shape: str, prefix: bytes) -> None:
     store = Store(shape, 150_000)

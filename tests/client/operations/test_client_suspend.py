@@ -51,7 +51,6 @@ async def test_a_lock_is_lost_as_soon_as_the_machine_resumes(flavor, server, mon
     assert seen == [False, True]
 
 
-@pytest.mark.slow
 async def test_a_sleeping_block_is_cancelled_after_a_resume(server, monkeypatch):
     async with connect(server.endpoints) as client:
         for _ in range(2):  # the second lease starts after a suspend, and after the polling has ended
@@ -64,7 +63,6 @@ async def test_a_sleeping_block_is_cancelled_after_a_resume(server, monkeypatch)
             await trio.sleep(1.1)
 
 
-@pytest.mark.slow
 async def test_a_renewal_that_became_due_during_a_suspend_is_sent(server, monkeypatch):
     send, renewals = trio.open_memory_channel(2)
     async with connect(server.endpoints) as client, trio.open_nursery() as nursery:
@@ -83,7 +81,6 @@ async def test_a_suspend_does_not_affect_a_simulation(autojump_clock, monkeypatc
         assert not lease.is_lost
 
 
-@pytest.mark.slow
 async def test_the_clocks_of_macos_count_a_suspend(server, monkeypatch):
     if sys.platform != "darwin":
         monkeypatch.setattr("tests.client.operations.suspend._RUNNING", ["CLOCK_MONOTONIC_RAW"])
@@ -96,7 +93,6 @@ async def test_the_clocks_of_macos_count_a_suspend(server, monkeypatch):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [

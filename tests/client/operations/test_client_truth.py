@@ -24,7 +24,6 @@ def etcd():
         yield server
 
 
-@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @for_each_client
 async def test_a_response_is_true_only_if_something_succeeded_or_was_found(flavor, etcd, transport: str) -> None:
@@ -54,7 +53,6 @@ async def test_nested_responses_follow_the_same_rule(flavor, etcd, transport: st
                 assert [*map(bool, found)] == [exists] * 3
 
 
-@pytest.mark.slow(quick_cases=8)
 @pytest.mark.parametrize(
     "mistake",
     [

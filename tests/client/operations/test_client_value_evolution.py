@@ -70,6 +70,7 @@ def transfer(value, writer, reader, place="alone"):
 
 
 @for_each_library
+@pytest.mark.always
 def test_a_new_kind_of_job_is_not_read_as_an_old_one(library):
     make = partial(record, library)
     old = make("Purge", days=(int, 30)) | make("Mail", to=str)

@@ -118,7 +118,6 @@ def is_supported(lax, place):
     return not (lax == "compare=False without ==" and place == "set")
 
 
-@pytest.mark.slow(unless={"problem": "infinity"})
 @pytest.mark.parametrize("problem", FIELDS)
 @pytest.mark.parametrize("lax", LAX_CLASSES)
 def test_a_field_that_equality_ignores_is_stored_intact_or_refused(lax, problem):
@@ -156,7 +155,6 @@ class Task(pydantic.BaseModel):
     _cache: object = pydantic.PrivateAttr(default_factory=object)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("item", [Path("a"), Task(path=Path("a")), deque([1])], ids=["Path", "model", "deque"])
 @pytest.mark.parametrize("is_subscripted", [False, True])
 def test_an_ignored_generic_field_may_hold_a_class_that_msgspec_does_not_know(item, is_subscripted):
@@ -203,7 +201,6 @@ RENEWALS = {
 }
 
 
-@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("renewal", RENEWALS)
 @pytest.mark.parametrize("library", ["dataclass", "Struct", "model"])
 def test_an_ignored_field_that_the_class_sets_anew_is_stored_but_excuses_no_other(library, renewal):
@@ -372,8 +369,6 @@ SHAPES = {
 }
 
 
-@pytest.mark.long(ci_cases=11)
-@pytest.mark.slow(unless={"target": "dataclass"})
 @pytest.mark.parametrize("alias", [*ALIASES, *GENERIC_ALIASES])
 @pytest.mark.parametrize("target", TARGETS)
 def test_an_alias_is_stored_and_validated_like_its_target(alias, target):
@@ -388,7 +383,6 @@ def test_an_alias_is_stored_and_validated_like_its_target(alias, target):
                 read(msgspec.json.encode(shape(invalid)), aliased)
 
 
-@pytest.mark.slow(quick_cases=10)
 @for_each_alias
 @pytest.mark.parametrize("target", ["model", "strict model", "dataclass"])
 @pytest.mark.parametrize(

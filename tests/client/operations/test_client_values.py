@@ -107,7 +107,6 @@ def etcd():
         yield server
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Job, Task, Model, Checked])
 @for_each_client
 async def test_records_are_stored_as_json_wherever_a_value_is_written(flavor, etcd, kind):
@@ -139,7 +138,6 @@ def test_a_transaction_reads_its_own_typed_write(etcd):
         assert client.transact(retry) == client.get_value("k", value_type=Job) == Job("a", 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bad", [b"", b"\xff", b'{"name":1}', b'{"name":"a","tries":-1}'])
 @for_each_client
 async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mirror(flavor, etcd, caplog, bad):
@@ -166,7 +164,6 @@ async def test_a_value_that_does_not_decode_is_reported_and_does_not_end_the_mir
             assert (mirror["k/late"], mirror.errors) == (Job("b"), {})
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_queue_item_that_does_not_decode_is_not_lost(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -195,7 +192,6 @@ def test_an_unsupported_value_type_is_refused_before_any_read(etcd, kind):
             client.put("k", Job)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "kind"),
     [
@@ -360,7 +356,6 @@ def test_annotated_text_and_bytes_are_read_as_they_are_written(kind, value, inva
     assert "secret" not in str(raised.value)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_stored_form_does_not_depend_on_whether_pydantic_was_imported():
     script = (
@@ -410,7 +405,6 @@ def test_bytes_are_base64_beside_anything_but_a_model(other):
     assert encode_value(kind(b"abcd")) == b'{"data":"YWJjZA==","other":null}'
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("data", [bytes, bytes | None, NewType("Blob", bytes)])
 @for_each_client
 async def test_a_type_that_mixes_plain_bytes_with_a_model_is_refused(flavor, etcd, data):
@@ -474,7 +468,6 @@ def test_bytes_that_only_a_model_holds_are_text():
     assert encode_value(record_of(text=kind)(kind(data=[b"abcd"]))) == b'{"text":{"data":["abcd"]}}'
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_typed_scan_continues_after_a_value_that_does_not_decode(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -487,7 +480,6 @@ async def test_a_typed_scan_continues_after_a_value_that_does_not_decode(flavor,
             client.scan("k", keys_only=True, value_type=int)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_typed_values_do_not_import_pydantic():
     program = """
@@ -520,7 +512,6 @@ async def read_own_writes(client, *, passes_revision):
         await mirror.wait_synced()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("passes_revision", [False, True])
 @for_each_client
 async def test_a_synced_mirror_reflects_the_callers_writes(flavor, etcd, passes_revision):

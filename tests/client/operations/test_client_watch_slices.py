@@ -2,7 +2,6 @@
 
 from contextlib import ExitStack
 
-import pytest
 import trio
 from trio.testing import assert_checkpoints
 
@@ -29,7 +28,6 @@ async def test_buffered_events_can_be_cancelled_and_let_other_tasks_run(autojump
             assert (await anext(watch)).kv.key == b"k3"
 
 
-@pytest.mark.slow
 def test_a_buffered_event_does_not_check_the_other_watches(monkeypatch):
     with MemoryServer() as server, blocking.connect(server.endpoints) as client, ExitStack() as stack:
         watch, *_ = [stack.enter_context(client.watch("k", prefix=True)) for _ in range(5)]

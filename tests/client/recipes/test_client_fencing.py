@@ -15,8 +15,6 @@ def etcd():
         yield server
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @for_each_client
 async def test_a_guard_holds_in_every_namespace_until_its_block_exits(flavor, etcd, transport):
@@ -41,7 +39,6 @@ async def test_a_guard_holds_in_every_namespace_until_its_block_exits(flavor, et
                 assert await writes(guard) == {False}
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_timeout_names_the_holder_and_a_loss_names_the_lock(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as root:

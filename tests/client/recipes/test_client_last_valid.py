@@ -11,7 +11,6 @@ from trioetcd.testing.server import MemoryServer
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_typo_keeps_the_value_until_it_is_corrected_or_deleted(flavor, caplog):
     async def after(write):
@@ -37,7 +36,6 @@ async def test_a_typo_keeps_the_value_until_it_is_corrected_or_deleted(flavor, c
     assert [caplog.text.count(text) for text in ("keeps the last valid", "has no valid value", "omits")] == [3, 1, 1]
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_only_reading_the_value_of_a_key_that_was_never_valid_raises(flavor):
     with MemoryServer() as etcd:
@@ -88,7 +86,6 @@ async def test_a_reload_keeps_the_values_of_keys_that_were_never_deleted(autojum
             assert set(mirror.errors) == {"before", "during", "recreated"}
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_typo_in_a_new_setting_raises_only_in_a_new_mirror(flavor):
     with MemoryServer() as etcd:

@@ -29,7 +29,6 @@ async def note_leaders(client: etcd.Client, told: list[bytes]) -> None:
             told.append(leader.value)  # noqa: PERF401 # the list is read while this endless loop runs
 
 
-@pytest.mark.slow
 async def test_a_lock_is_exclusive_and_fifo(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         turns: list[int] = []
@@ -55,7 +54,6 @@ async def test_a_lock_is_exclusive_and_fifo(autojump_clock: MockClock) -> None:
         assert revisions == sorted(revisions)
 
 
-@pytest.mark.slow
 async def test_a_lock_waiter_stays_queued_through_raft_leader_failures(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         held = trio.Event()
@@ -123,7 +121,6 @@ async def test_deleting_the_key_of_a_lock_waiter_raises_a_lease_lost_error_in_th
         await refused.wait()
 
 
-@pytest.mark.slow
 async def test_client_side_locks_and_the_lock_rpc_exclude_each_other(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         answers: list[m.LockResponse] = []
@@ -146,7 +143,6 @@ async def test_client_side_locks_and_the_lock_rpc_exclude_each_other(autojump_cl
             assert await line(cluster) == 1
 
 
-@pytest.mark.slow
 async def test_an_election_observer_sees_every_leader_and_proclaimed_value_in_order(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         election = cluster.client.election("e")
@@ -172,7 +168,6 @@ async def test_an_election_observer_sees_every_leader_and_proclaimed_value_in_or
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     ("change", "expected"),
     [(etcd.delete_op("e/1", range_end="e/3"), [b"1", b"3"]), (etcd.put_op("e/1", "no lease"), [b"1", b"2"])],
@@ -208,7 +203,6 @@ async def test_proclaiming_after_the_election_key_is_deleted_raises_a_lease_lost
         assert (await cluster.client.leases()).leases == []
 
 
-@pytest.mark.slow
 async def test_an_election_observer_survives_member_failures_and_compactions(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []
@@ -280,7 +274,6 @@ async def test_locks_and_elections_ignore_unrelated_keys_under_their_prefix(auto
                 assert (found.key, found.value) == (leadership.key, b"me")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("kind", ["lock", "read_lock"])
 async def test_writing_a_lock_key_without_its_lease_ends_the_lock(autojump_clock: MockClock, kind: str) -> None:
     async def block(client: etcd.Client) -> None:
@@ -299,7 +292,6 @@ async def test_writing_a_lock_key_without_its_lease_ends_the_lock(autojump_clock
         assert (await line(cluster), (await cluster.client.leases()).leases) == (0, [])
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("end", [m.LeaseRevokeRequest(ID=7), m.UnlockRequest(key=b"l/7")], ids=["revoke", "unlock"])
 async def test_a_waiter_behind_a_key_without_a_lease_waits_for_its_holder(
     autojump_clock: MockClock, end: object

@@ -31,7 +31,6 @@ def etcd():
         yield server
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("method", ["lock", "read_lock", "write_lock"])
 @for_each_client
 async def test_a_lock_stores_its_host_and_process_or_the_given_owner(flavor, etcd, method):
@@ -58,7 +57,6 @@ async def test_a_simulation_does_not_depend_on_the_host_or_the_process(autojump_
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_forked_child_stores_its_own_process_id(etcd):
     command = [sys.executable, "-c", FORK, etcd.endpoints[0]]
     owner, child = subprocess.check_output(command, text=True, timeout=60).splitlines()

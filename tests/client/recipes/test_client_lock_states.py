@@ -154,9 +154,6 @@ async def outcome(call):
         return type(error)
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda member: member == "restarted")
 @pytest.mark.parametrize("member", ["healthy", "frozen", "restarted"])
 @for_each_client
 async def test_every_method_is_defined_in_every_state(flavor, etcd, delayed, monkeypatch, member):
@@ -193,7 +190,6 @@ async def test_every_method_is_defined_in_every_state(flavor, etcd, delayed, mon
     assert found == TABLE
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_caller_whose_lock_was_lost_cannot_use_or_release_the_lock_of_its_successor(flavor, etcd):
     async def succeed():
@@ -256,7 +252,6 @@ async def elsewhere(flavor, call):
     return found[0]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_first_own", [False, True])
 @for_each_client
 async def test_a_release_that_could_belong_to_a_lost_acquisition_frees_nothing(flavor, etcd, is_first_own):
@@ -274,7 +269,6 @@ async def test_a_release_that_could_belong_to_a_lost_acquisition_frees_nothing(f
         assert (lock.state, await lock.locked()) == ("free", False)
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_lost_acquisition_of_a_caller_that_has_exited_does_not_hinder_the_next(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -288,7 +282,6 @@ async def test_a_lost_acquisition_of_a_caller_that_has_exited_does_not_hinder_th
         assert (lock.state, await lock.locked()) == ("free", False)
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_third_callers_release_does_not_give_the_loser_its_successors_guard(flavor, etcd):
     async def succeed():
@@ -359,7 +352,6 @@ def test_a_lost_lock_can_be_acquired_again_through_wait_for(etcd):
     asyncio.run(main())
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_a_lock_can_be_acquired_again_after_an_outage_longer_than_its_ttl(autojump_clock, fault):
     async with VirtualEtcd(1).running() as etcd, etcd.connect() as client:

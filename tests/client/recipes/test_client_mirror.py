@@ -69,7 +69,6 @@ async def test_a_loop_over_a_mirror_may_await_while_a_key_is_deleted(
             assert seen == expected
 
 
-@pytest.mark.slow
 async def test_a_mirror_stays_in_sync_through_a_cluster_restart_and_a_compaction(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         client = cluster.client

@@ -24,7 +24,6 @@ def etcd():
         yield server
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("kind", KINDS)
 @for_each_client
 async def test_a_lock_object_can_be_entered_again_but_is_not_reentrant(flavor, etcd, kind):
@@ -54,7 +53,6 @@ async def test_a_cancelled_release_returns_after_the_lock_is_free(autojump_clock
         assert not await lock.locked()
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_acquire_and_release_work_as_in_threading(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -81,7 +79,6 @@ async def test_acquire_and_release_work_as_in_threading(flavor, etcd):
         assert (await client.leases()).leases == []
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_lost_lock_interrupts_no_call_after_acquire_and_release_reports_it(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -96,7 +93,6 @@ async def test_a_lost_lock_interrupts_no_call_after_acquire_and_release_reports_
         assert await lock.acquire(blocking=False)
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_callers_that_share_a_lock_object_exclude_each_other(flavor, etcd):
     async def increment():
@@ -111,7 +107,6 @@ async def test_callers_that_share_a_lock_object_exclude_each_other(flavor, etcd)
         assert await client.get_value("n") == b"9"
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_an_acquire_that_times_out_leaves_the_object_usable(flavor, etcd):
     async with flavor.connect(etcd.endpoints) as client:
@@ -130,7 +125,6 @@ async def test_an_acquire_that_times_out_leaves_the_object_usable(flavor, etcd):
             assert len((await client.leases()).leases) == 1
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_an_acquired_lock_outlives_its_object_but_not_its_client(flavor, etcd):
     with etcd.connect() as other:
@@ -154,7 +148,6 @@ def test_a_blocking_lock_decorates_a_function(etcd):
 # -- unrelated keys
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["%08d", "data-%d", "item/%d", "cafe/%d"])
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_lock_does_not_load_the_unrelated_keys_under_its_name(autojump_clock, monkeypatch, kind, pattern):
@@ -175,7 +168,6 @@ async def test_a_lock_does_not_load_the_unrelated_keys_under_its_name(autojump_c
             assert sum(loaded) < 100
 
 
-@pytest.mark.slow
 async def test_every_waiter_is_found_among_keys_that_resemble_lease_ids(autojump_clock, monkeypatch):
     monkeypatch.setattr("trioetcd.client.recipes.locks.key_queue._PAGE_SIZES", (1, 1))
     random = Random(0)

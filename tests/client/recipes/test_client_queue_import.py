@@ -11,7 +11,6 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("age", [1, 3, 10, 100])
 async def test_imported_items_are_delivered_before_new_ones(autojump_clock: object, age: int) -> None:
     async with MemoryCluster(1) as old:
@@ -35,7 +34,6 @@ async def set_aside(client: Client, numbers: range) -> None:
             claim.set_aside("failed")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("age", [1, 100])
 async def test_an_item_that_is_set_aside_follows_the_imported_ones(autojump_clock: object, age: int) -> None:
     async with MemoryCluster(1) as old:
@@ -67,7 +65,6 @@ async def worker_that_may_not_read(seed: int) -> AsyncIterator[tuple[Client, Cli
             yield root, worker
 
 
-@pytest.mark.slow
 async def test_an_item_that_is_set_aside_blindly_follows_the_imported_ones(autojump_clock: object) -> None:
     async with worker_that_may_not_read(1) as (root, worker):
         await set_aside(worker, range(3))

@@ -15,7 +15,6 @@ async def work(client, value_type=int):
         return item
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_worker_skips_an_invalid_item_until_it_is_rewritten_or_read_as_another_type(flavor):
     with MemoryServer() as etcd:

@@ -127,6 +127,7 @@ async def test_a_namespace_applies_to_everything_that_the_program_names(flavor, 
 
 
 @for_each_client
+@pytest.mark.always
 async def test_a_reused_lease_never_lets_the_guard_of_an_earlier_block_succeed(flavor, endpoints):
     async def holding():
         return [(await client.txn(compare=[guard])).succeeded for guard in guards]

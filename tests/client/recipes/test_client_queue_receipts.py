@@ -14,7 +14,6 @@ from trioetcd.client import NoSpace, Unavailable
 from trioetcd.testing.server import MemoryServer
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @for_each_client
 async def test_an_item_is_delivered_although_the_response_to_its_removal_is_lost(flavor, transport):
@@ -29,7 +28,6 @@ async def test_an_item_is_delivered_although_the_response_to_its_removal_is_lost
             assert not other.get("", prefix=True)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("error", [lost(), NoSpace(*ErrorKind.NO_SPACE.value)], ids=["lost", "etcd's quota"])
 @pytest.mark.parametrize("is_applied", [False, True])
 @pytest.mark.parametrize("others", [0, 2])

@@ -116,6 +116,7 @@ async def replay(client):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.always
 def test_every_item_is_accounted_for_beside_workers_and_faults(seed, short_head):
     async def main():
         async with VirtualEtcd(**CLUSTER, seed=seed, latency=0.01).running() as etcd:

@@ -27,7 +27,6 @@ async def put_once(queue, name):
     return await queue.put(name, compare=[version_of(f"seen/{name}") == 0], success=[put_op(f"seen/{name}", "")])
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_an_item_and_the_other_writes_share_one_revision_or_none_is_applied(flavor):
     with MemoryServer() as etcd:

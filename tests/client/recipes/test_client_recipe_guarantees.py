@@ -86,7 +86,6 @@ def audit_with_threads(endpoints: list[str]) -> list[bytes]:
         return client.transact(lambda txn: [*pool.map(txn.get, "ab")])
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("compacts", [False, True], ids=["write", "write-and-compaction"])
 @pytest.mark.parametrize("audit", [audit_with_trio, audit_with_asyncio, audit_with_threads], ids=list(FLAVORS))
 def test_concurrent_reads_inside_an_stm_transaction_see_the_same_revision(
@@ -118,7 +117,6 @@ def test_concurrent_reads_inside_an_stm_transaction_see_the_same_revision(
 # -- queues
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", ["get", "work"])
 @for_each_client
 async def test_a_queue_ignores_unrelated_keys_under_its_prefix(flavor: Flavor, etcd: MemoryServer, method: str) -> None:
@@ -142,7 +140,6 @@ async def test_a_queue_ignores_unrelated_keys_under_its_prefix(flavor: Flavor, e
             assert await keys(client) == others
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_queue_needs_permission_only_for_its_own_prefix(flavor: Flavor) -> None:
     with MemoryServer(auth=True) as etcd, etcd.connect() as root:
@@ -163,7 +160,6 @@ async def test_a_queue_needs_permission_only_for_its_own_prefix(flavor: Flavor) 
         assert root.get("", prefix=True).count == 0
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_namespaced_client_skips_a_queue_item_claimed_outside_the_namespace(
     flavor: Flavor, etcd: MemoryServer
@@ -192,7 +188,6 @@ async def test_a_worker_does_not_delete_a_queue_item_claimed_by_another_worker(
 # -- holders
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("compacts", [False, True], ids=["deleted", "deleted-and-compacted"])
 @pytest.mark.parametrize("holder", HOLDERS)
 @for_each_client
@@ -212,7 +207,6 @@ async def test_deleting_a_leased_lock_election_or_queue_key_raises_a_lease_lost_
         assert (await client.leases()).leases == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("held", "wanted"), [("lock", "lock"), ("read_lock", "write_lock"), ("write_lock", "read_lock")]
 )
@@ -232,7 +226,6 @@ async def test_a_lock_timeout_limits_acquisition_but_not_how_long_the_lock_is_he
             assert await keys(client) == [lock.key]
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("timeout", [-1, float("nan")])
 @for_each_client
 async def test_an_invalid_lock_timeout_is_rejected(flavor: Flavor, etcd: MemoryServer, timeout: float) -> None:
@@ -258,7 +251,6 @@ async def test_locking_during_an_outage_raises_an_unavailable_error_instead_of_a
 # -- registrations
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_service_registration_needs_only_write_permission(flavor: Flavor) -> None:
     with MemoryServer(auth=True) as etcd, etcd.connect() as root:
@@ -272,7 +264,6 @@ async def test_a_service_registration_needs_only_write_permission(flavor: Flavor
             assert root.get_value("app/service") is None
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_service_registration_is_restored_after_another_instance_deletes_the_key(
     flavor: Flavor, etcd: MemoryServer
@@ -297,7 +288,6 @@ async def test_a_service_registration_is_restored_after_another_instance_deletes
 # -- watches
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @for_each_client
 async def test_an_idle_watch_survives_a_compaction_and_a_restart(flavor: Flavor, etcd: MemoryServer, wire: str) -> None:

@@ -30,7 +30,6 @@ def etcd(server):
         assert not client.get("", prefix=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("limits", "is_shared"), [([3], False), ([3], True), ([1, 2, 4], False)])
 async def test_the_holders_reach_the_largest_limit_and_never_exceed_it(autojump_clock, limits, is_shared):
     random, inside, counts = Random(0), [], []
@@ -52,7 +51,6 @@ async def test_the_holders_reach_the_largest_limit_and_never_exceed_it(autojump_
     assert (max(counts), len(counts)) == (max(limits), 16)
 
 
-@pytest.mark.slow
 async def test_waiters_enter_in_order_and_a_release_wakes_at_most_the_limit(autojump_clock, monkeypatch):
     reads, entered = [], []
 
@@ -158,7 +156,6 @@ def in_stack(semaphore):
         yield stack.enter_context(semaphore)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("order", [*permutations(range(3))])
 @pytest.mark.parametrize("block", [in_statement, in_stack])
 def test_a_block_releases_its_own_slot_in_any_thread(etcd, block, order):

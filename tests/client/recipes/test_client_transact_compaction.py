@@ -29,7 +29,6 @@ def transact(flavor: str, endpoint: str, before: Any, read: Any) -> object:
     return trio.run(run, etcd.connect) if flavor == "trio" else asyncio.run(run(aio.connect))
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("flavor", ["trio", "asyncio", "blocking"])
 def test_only_the_compaction_of_a_transactions_own_revision_is_retried(flavor: str) -> None:
     with MemoryServer() as server, server.connect() as other:

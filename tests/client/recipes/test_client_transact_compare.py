@@ -7,7 +7,6 @@ from trioetcd.client import FailedPrecondition, LeaseLost, value_of
 from trioetcd.testing.server import MemoryServer
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_conflict_repeats_the_function_but_a_false_comparison_raises(flavor):
     def adapted(body):

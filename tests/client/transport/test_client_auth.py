@@ -38,7 +38,6 @@ async def alice(cluster: MemoryCluster, password: str = "apw", *, name: str = "a
         yield client
 
 
-@pytest.mark.slow
 async def test_the_client_logs_in_again_when_its_auth_token_becomes_invalid(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")
@@ -56,7 +55,6 @@ async def test_the_client_logs_in_again_when_its_auth_token_becomes_invalid(auto
                 await stranger.get("a/1")
 
 
-@pytest.mark.slow
 async def test_a_snapshot_request_logs_in_again_when_the_auth_token_has_expired(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
         await root.put("k", "v")
@@ -68,7 +66,6 @@ async def test_a_snapshot_request_logs_in_again_when_the_auth_token_has_expired(
                 await anext(pieces)
 
 
-@pytest.mark.slow
 async def test_a_watch_logs_in_again_when_the_auth_token_has_expired(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         await client.put("a/1", "1")
@@ -80,7 +77,6 @@ async def test_a_watch_logs_in_again_when_the_auth_token_has_expired(autojump_cl
         assert event.kv.value == b"1"
 
 
-@pytest.mark.slow
 async def test_a_watch_logs_in_again_when_the_jwt_has_an_old_auth_revision(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -100,7 +96,6 @@ async def test_a_watch_logs_in_again_when_the_jwt_has_an_old_auth_revision(
                     assert event.kv.value == b"3"
 
 
-@pytest.mark.slow
 async def test_acquiring_a_lock_requires_permission_on_the_key_prefix_of_the_lock(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster) as client:
         async with client.lock("a/lock", ttl=5) as lock:
@@ -133,7 +128,6 @@ async def test_the_lock_and_election_rpcs_reject_callers_without_permission(auto
         assert (await client.call(m.LeaderRequest(name=b"a/e"))).kv.key == won.leader.key
 
 
-@pytest.mark.slow
 async def test_adding_a_user_without_a_name_is_not_taken_for_a_stale_token(autojump_clock: MockClock) -> None:
     async with guarded_cluster() as cluster, alice(cluster, "rpw", name="root") as root:
         with trio.fail_after(1), pytest.raises(etcd.EtcdError, match="user name is empty"):

@@ -23,7 +23,6 @@ from trioetcd.net.tls.reasons import TlsFailure
 from trioetcd.testing.virtual import VirtualEtcd
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.2, 2, 100])
 async def test_writes_get_past_a_member_that_has_lost_its_peers(autojump_clock, transport, seconds):
     async with VirtualEtcd().running() as etcd:
@@ -43,8 +42,6 @@ async def test_writes_get_past_a_member_that_has_lost_its_peers(autojump_clock, 
                         response = await client.put("k")
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("auth", [False, True])
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 async def test_a_lease_and_a_watch_leave_a_failed_member_with_the_calls(autojump_clock, transport, fault, auth):
@@ -203,7 +200,6 @@ async def test_few_renewals_are_pending_at_a_member_that_responds_only_to_pings(
         assert len(held) == 8
 
 
-@pytest.mark.slow
 async def test_constant_failures_replace_connections_ever_more_rarely(autojump_clock, transport):
     async with cluster_of(answer_by_key) as (client, cluster):
         while trio.current_time() < 60:
@@ -334,7 +330,6 @@ async def test_a_replacement_that_was_given_up_is_not_blamed_for_a_later_error(a
         await trio.sleep(1)
 
 
-@pytest.mark.slow(quick_cases=6)
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("choice", ["auto", "grpc"])
 @pytest.mark.parametrize("first", ["slow", "fails"])
@@ -410,7 +405,6 @@ async def hang_up(stream):
         pass
 
 
-@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("transport", ["json"], indirect=True)
 @pytest.mark.parametrize("choice", ["auto", "json"])
 @pytest.mark.parametrize("first", ["slow", "fails"])
@@ -505,7 +499,6 @@ async def test_the_client_returns_to_grpc_if_the_endpoint_has_no_gateway(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("is_frozen", [False, True])
 async def test_defragmentation_waits_only_briefly_for_a_probe(autojump_clock, transport, is_frozen):
@@ -527,7 +520,6 @@ async def test_defragmentation_waits_only_briefly_for_a_probe(autojump_clock, tr
                 await client.call(m.DefragmentRequest())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc"], indirect=True)
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 @pytest.mark.parametrize("has_quorum", [False, True])

@@ -40,7 +40,6 @@ def environment(monkeypatch):
     return set_variables
 
 
-@pytest.mark.slow(quick_cases=6)
 @pytest.mark.parametrize(
     "form",
     [

@@ -107,16 +107,12 @@ def judge(cell: Cell) -> list[str]:
     return problems
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", REGRESSIONS)
 def test_a_cell_that_has_failed_before(name):
     cell = Cell(*name.split())
     assert not broken_promises(cell, run(cell)), REGRESSIONS[name]
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda wire: wire == "json")
 @pytest.mark.parametrize(("wire", "fault"), dict.fromkeys((cell.wire, cell.fault) for cell in CELLS))
 def test_every_cell(wire, fault):
     problems = [problem for cell in CELLS if (cell.wire, cell.fault) == (wire, fault) for problem in judge(cell)]

@@ -31,7 +31,6 @@ ENTRIES = {
 # -- the default deadline
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_the_default_deadline_ends_every_call_that_is_not_a_wait(autojump_clock, fault):
     async def enter(make):
@@ -122,7 +121,6 @@ async def on_a_follower(wire):
             yield etcd, own, client
 
 
-@pytest.mark.slow
 @WIRES
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 @pytest.mark.parametrize("seconds", [0.2, 1])
@@ -141,7 +139,6 @@ async def test_watches_and_mirrors_leave_a_member_with_the_first_call_that_times
                 assert mirror["k"] == (await anext(watch)).value == value
 
 
-@pytest.mark.slow
 @WIRES
 async def test_a_pending_renewal_leaves_a_member_with_the_first_call_that_times_out(autojump_clock, wire):
     async with on_a_follower(wire) as (etcd, own, client), client.lease(60) as lease:
@@ -154,7 +151,6 @@ async def test_a_pending_renewal_leaves_a_member_with_the_first_call_that_times_
         assert (await client.lease_time_to_live(lease)).TTL >= 59
 
 
-@pytest.mark.slow
 async def test_timeouts_in_a_slow_cluster_do_not_keep_a_mirror_reloading(autojump_clock):
     async with on_a_follower("grpc") as (etcd, _, client), client.mirror("k") as mirror:
         for number in range(3):
@@ -165,7 +161,6 @@ async def test_timeouts_in_a_slow_cluster_do_not_keep_a_mirror_reloading(autojum
         assert mirror._loads <= 3
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_first_call", [False, True])
 @pytest.mark.parametrize("kind", [m.LockRequest, m.CampaignRequest])
 async def test_giving_up_a_wait_for_another_client_keeps_the_connection(autojump_clock, kind, is_first_call):
@@ -198,7 +193,6 @@ async def test_giving_up_a_wait_at_a_frozen_member_moves_the_next_call(autojump_
 # -- slow members
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_lease_is_kept_while_each_renewal_takes_a_quarter_of_its_ttl(autojump_clock, monkeypatch, size):
     async def slow(channel, lease_id):

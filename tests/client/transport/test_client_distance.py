@@ -19,8 +19,6 @@ from trioetcd.client.transport.methods import METHODS
 from trioetcd.net.http2 import frames
 from trioetcd.testing.cluster import MemoryCluster
 
-pytestmark = pytest.mark.slow
-
 MB = 1_000_000
 NARROW = 5 * MB / 8
 

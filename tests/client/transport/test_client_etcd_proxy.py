@@ -16,7 +16,7 @@ from tests.harness.proxies import proxy_for
 from tests.harness.servers import command_of, http_connection, lone_member, running
 from trioetcd.client import LeaseNotFound, connect
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = pytest.mark.process
 
 TTL = 5
 

@@ -71,7 +71,6 @@ async def test_a_refused_http2_stream_is_retried_on_another_member_even_for_a_wr
     assert members == ["one", "two"]
 
 
-@pytest.mark.slow
 async def test_an_unread_watch_is_suspended_without_losing_events_or_blocking_other_watches(
     autojump_clock: MockClock,
 ) -> None:
@@ -92,7 +91,6 @@ async def test_an_unread_watch_is_suspended_without_losing_events_or_blocking_ot
         assert hub.status()[:2] == (0, 0)
 
 
-@pytest.mark.slow
 async def test_concurrent_watches_share_one_grpc_stream_and_are_canceled_independently(
     autojump_clock: MockClock,
 ) -> None:
@@ -264,7 +262,6 @@ async def test_messages_larger_than_the_flow_control_window_are_delivered(autoju
             await client.put("k", value * 4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [200_000, 1_000_000])
 async def test_a_large_write_succeeds_on_a_slow_link(autojump_clock: MockClock, size: int) -> None:
     async with VirtualEtcd(1).running() as cluster, cluster.connect() as client:
@@ -276,7 +273,6 @@ async def test_a_large_write_succeeds_on_a_slow_link(autojump_clock: MockClock, 
             await client.put("k", "small")
 
 
-@pytest.mark.slow
 async def test_a_large_write_to_a_frozen_member_still_fails(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(1).running() as cluster, cluster.connect() as client:
         await client.get("k")

@@ -68,7 +68,6 @@ async def test_the_client_abandons_an_unresponsive_server_but_waits_for_a_slow_s
             await client.put("k", "v")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transfer", ["write", "read", "event"])
 async def test_a_large_transfer_succeeds_on_a_slow_link(autojump_clock: trio.testing.MockClock, transfer: str) -> None:
     value = bytes(1_000_000)
@@ -89,7 +88,6 @@ async def test_a_large_transfer_succeeds_on_a_slow_link(autojump_clock: trio.tes
             await client.put("k", "small")
 
 
-@pytest.mark.slow
 async def test_a_large_write_to_a_frozen_member_still_fails(autojump_clock: trio.testing.MockClock) -> None:
     async with VirtualEtcd(1).running() as cluster, cluster.connect(transport="json") as client:
         await client.get("k")

@@ -16,7 +16,7 @@ from trioetcd.client import AuthFailed, EtcdError, Tls, connect
 from trioetcd.client.transport.channel import Channel
 from trioetcd.client.transport.member_search import MemberSearch
 
-pytestmark = [pytest.mark.conformance, pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.conformance, pytest.mark.process]
 
 NUMBERS = itertools.count()
 CREDENTIALS = {
@@ -123,8 +123,6 @@ def check(failures):
         pytest.fail("\n".join(lines), pytrace=False)
 
 
-@pytest.mark.long(ci_cases=7)
-@pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 @pytest.mark.parametrize("change", CHANGES)
 async def test_the_first_call_after_a_change_succeeds(member, change):
     failures, clients = {}, {}
@@ -148,7 +146,6 @@ async def test_the_first_call_after_a_change_succeeds(member, change):
     check(failures)
 
 
-@pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 async def test_calls_succeed_while_unrelated_roles_are_added(member):
     async def add_roles():
         for _ in range(3):
@@ -166,7 +163,6 @@ async def test_calls_succeed_while_unrelated_roles_are_added(member):
     check(failures)
 
 
-@pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 @pytest.mark.parametrize("change", CHANGES)
 async def test_open_blocks_continue_after_a_change(member, change):
     async with member.administered(is_enabled=change != "enabled") as admin, AsyncExitStack() as stack:
@@ -184,7 +180,6 @@ async def test_open_blocks_continue_after_a_change(member, change):
                 assert (mirror["k"], (await client.txn(compare=[lock.guard])).succeeded) == (b"after", True)
 
 
-@pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 @pytest.mark.parametrize("was_enabled", [False, True])
 async def test_a_password_takes_precedence_over_a_certificate_with_more_rights(member, was_enabled):
     """etcd 3.5.1 cannot tell such a client that authentication was enabled, unless it denies a call."""
@@ -197,14 +192,12 @@ async def test_a_password_takes_precedence_over_a_certificate_with_more_rights(m
         assert member.kind == "etcd" if failure is None else "permission denied" in failure
 
 
-@pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 async def test_an_unknown_user_is_reported_without_retries_while_authentication_is_disabled(member):
     async with member.administered(is_enabled=False), member.connect("alice", "stranger") as client:
         for _ in range(2):
             assert "not found" in await failure_of(lambda one: one.call(m.AuthUserGetRequest(name="unknown")), client)
 
 
-@pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 @pytest.mark.parametrize(
     ("options", "error"),
     [
@@ -223,7 +216,6 @@ async def test_a_refusal_is_reported_without_retries(member, options, error):
             assert error in failure or (way == "watch" and "permission denied" in failure)  # as etcd 3.5.1 puts it
 
 
-@pytest.mark.long(when=lambda member: member[0] == "etcd" or member == ("newest-etcd", "jwt"))
 @pytest.mark.parametrize("member", [("newest-etcd", "simple"), ("newest-etcd", "jwt")], ids="-".join, indirect=True)
 async def test_an_idle_client_tries_a_changed_password_only_once(member, monkeypatch):
     """trioetcd cancels the user's watches instead."""

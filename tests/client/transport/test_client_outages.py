@@ -38,7 +38,6 @@ def logged(caplog, level):
 # -- visibility
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("transport")
 @pytest.mark.parametrize("size", [1, 3], ids=["no-server", "no-quorum"])
 async def test_an_outage_is_logged_once_and_shows_in_the_time_since_contact(autojump_clock, caplog, size):
@@ -69,7 +68,6 @@ async def test_an_outage_is_logged_once_and_shows_in_the_time_since_contact(auto
             assert f"{cluster.members[0].client_url} is available again" in logged(caplog, logging.INFO)
 
 
-@pytest.mark.slow(quick_cases=1)
 @for_each_client
 async def test_a_watch_logs_an_outage_and_a_mirror_reports_it(flavor, etcd, caplog):
     async with flavor.connect(etcd.endpoints) as client, client.watch("k") as watch, client.mirror("k") as mirror:
@@ -156,7 +154,6 @@ def test_the_timeout_of_a_transaction_covers_all_attempts(etcd):
         client.within(2.1).transact(always_conflict)  # longer than any one backoff
 
 
-@pytest.mark.slow
 async def test_short_timeouts_on_healthy_members_do_not_lead_back_to_an_isolated_member(autojump_clock):
     async with VirtualEtcd().running() as etcd:
         isolated = (await etcd.leader() + 1) % 3
@@ -229,7 +226,6 @@ fork(after_closing)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_child_that_is_forked_during_an_outage_uses_the_inherited_mirror_and_catches_up(etcd):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, *etcd.endpoints]

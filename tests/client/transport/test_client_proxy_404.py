@@ -30,7 +30,6 @@ async def proxied(wire, *, auth=False):
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wire", ["auto", "json", "grpc"])
 async def test_work_in_the_background_outlasts_a_missing_route(autojump_clock, wire):
     async def follow():
@@ -64,7 +63,6 @@ async def test_work_in_the_background_outlasts_a_missing_route(autojump_clock, w
         assert (mirror["k"], await direct.get_value("r"), received) == (b"new", b"up", {b"new", b"item"})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("auth", [False, True])
 @pytest.mark.parametrize("wire", ["auto", "json"])
 async def test_a_wrong_url_fails_every_call_immediately_and_finally(autojump_clock, wire, auth):
@@ -100,7 +98,6 @@ async def test_the_mirror_of_a_forked_child_waits_for_the_route(autojump_clock):
             assert mirror["k"] == b"new"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["asyncio", "blocking"])
 def test_the_other_clients_outlast_a_missing_route(name):
     flavor = FLAVORS[name]

@@ -173,7 +173,6 @@ async def test_a_client_with_credentials_works_before_and_after_auth_is_enabled(
     assert tokens == [None, None, None, b"t"]
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("is_stream", [False, True], ids=["put", "snapshot"])
 @pytest.mark.parametrize("rejections", [4, 1000])
 async def test_a_call_is_repeated_for_as_long_as_role_changes_outdate_its_token(
@@ -236,7 +235,6 @@ async def test_a_view_logs_in_elsewhere_only_if_its_member_is_a_learner(autojump
     assert trio.current_time() < 1
 
 
-@pytest.mark.slow
 async def test_a_registration_fails_only_if_every_endpoint_is_a_learner(autojump_clock: MockClock) -> None:
     async def refuse(call: Call) -> None:
         await call.refuse(ApiError.of(ErrorKind.NOT_SUPPORTED_FOR_LEARNER))
@@ -290,7 +288,6 @@ async def test_a_promotion_that_ends_without_a_leader_is_not_repeated(
     assert len(promotions) == 1
 
 
-@pytest.mark.slow
 async def test_a_first_call_to_a_real_learner_succeeds_with_credentials(autojump_clock: MockClock) -> None:
     async with VirtualEtcd(1).running() as cluster:
         learner = await cluster.cluster.add_member(is_learner=True)

@@ -85,7 +85,6 @@ async def test_a_login_at_a_frozen_member_does_not_block_the_renewals_of_a_lease
 # -- frozen members
 
 
-@pytest.mark.slow
 @WIRES
 async def test_a_watch_that_is_read_with_short_deadlines_leaves_a_frozen_member(autojump_clock, wire):
     async with VirtualEtcd().running() as etcd:
@@ -98,7 +97,6 @@ async def test_a_watch_that_is_read_with_short_deadlines_leaves_a_frozen_member(
             assert (await repeat(partial(anext, watch), deadline=0.5, limit=20)).value == b"v"
 
 
-@pytest.mark.slow(quick_cases=1)
 @WIRES
 async def test_calls_with_very_short_deadlines_leave_a_frozen_member(autojump_clock, wire):
     async with VirtualEtcd().running() as etcd:
@@ -123,7 +121,6 @@ async def test_a_dead_connection_is_replaced_although_no_call_waits_for_long(aut
 # -- releasing
 
 
-@pytest.mark.slow
 @WIRES
 @pytest.mark.parametrize("frozen", ["follower", "leader"])
 @pytest.mark.parametrize("ending", ["release", "cancel", "close"])
@@ -175,7 +172,6 @@ async def test_a_lease_id_that_is_granted_again_is_not_revoked_in_the_background
 # -- queues
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", ["work", "claim"])
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_an_idle_worker_outlasts_an_outage(autojump_clock, method, fault):

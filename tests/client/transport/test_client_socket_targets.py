@@ -22,7 +22,6 @@ def socket_path() -> Iterator[Path]:
             yield path
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("form", ["unix://{path}", "unix:{path}", "unix://{path.name}", "unix:{path.name}"])
 def test_a_socket_is_reached_as_by_etcdctl(socket_path: Path, form: str, monkeypatch: pytest.MonkeyPatch) -> None:

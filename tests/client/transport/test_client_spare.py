@@ -17,8 +17,6 @@ from trioetcd.client import Tls, blocking, connect
 from trioetcd.client.operations.lease import keep_existing
 from trioetcd.testing.cluster import MemoryCluster
 
-pytestmark = pytest.mark.slow(quick_cases=1)
-
 FIRST, SPARE = "dial 1", "dial 2"
 
 
@@ -64,7 +62,6 @@ async def fail_lookup():
     raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fail", [fail_lookup, trio.sleep_forever])
 @pytest.mark.parametrize("fault", ["kill", "partition"])
 async def test_a_lock_outlasts_its_member_during_a_dns_outage(autojump_clock, fail, fault):
@@ -80,7 +77,6 @@ async def test_a_lock_outlasts_its_member_during_a_dns_outage(autojump_clock, fa
         assert (await dials.cluster.client.get("app/job/", prefix=True)).count == 1
 
 
-@pytest.mark.slow
 async def test_the_lease_of_another_owner_outlasts_a_member_during_a_dns_outage(autojump_clock):
     async with client_of_three() as (client, dials):
         lease = await client.lease_grant(6)
@@ -94,7 +90,6 @@ async def test_the_lease_of_another_owner_outlasts_a_member_during_a_dns_outage(
         assert (await client.lease_keep_alive(lease.ID)).TTL == 6
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_a_client_without_renewals_opens_no_extra_connection(autojump_clock, transport):
     async with client_of_three(transport=transport) as (client, dials):
@@ -106,7 +101,6 @@ async def test_a_client_without_renewals_opens_no_extra_connection(autojump_cloc
         assert transport == "json" or dials.dialed == [0]
 
 
-@pytest.mark.slow
 async def test_all_leases_share_one_spare_which_closes_with_the_last(autojump_clock):
     async with client_of_three() as (client, dials):
         async with client.lease(3):
@@ -118,7 +112,6 @@ async def test_all_leases_share_one_spare_which_closes_with_the_last(autojump_cl
         assert dials.connected == [0]
 
 
-@pytest.mark.slow
 async def test_a_spare_that_calls_have_moved_to_stays_open_and_another_replaces_it(autojump_clock):
     async with client_of_three() as (client, dials):
         async with client.lease(3):
@@ -130,7 +123,6 @@ async def test_a_spare_that_calls_have_moved_to_stays_open_and_another_replaces_
         assert dials.connected == [1]
 
 
-@pytest.mark.slow
 async def test_a_dial_that_is_pending_when_the_lease_ends_leaves_no_connection(autojump_clock):
     async with client_of_three() as (client, dials):
         async with client.lease(3):
@@ -140,7 +132,6 @@ async def test_a_dial_that_is_pending_when_the_lease_ends_leaves_no_connection(a
         assert (dials.dialed, dials.connected) == ([0, 1], [0])
 
 
-@pytest.mark.slow
 async def test_the_spare_avoids_a_member_that_is_down_and_gets_the_next_renewal(autojump_clock):
     async with client_of_three() as (client, dials), client.lease(3):
         await trio.sleep(2)
@@ -153,7 +144,6 @@ async def test_the_spare_avoids_a_member_that_is_down_and_gets_the_next_renewal(
         await trio.sleep(6)
 
 
-@pytest.mark.slow
 async def test_a_spare_that_was_lost_silently_is_replaced(autojump_clock):
     async with client_of_three() as (client, dials), client.lease(3):
         await trio.sleep(2)
@@ -162,7 +152,6 @@ async def test_a_spare_that_was_lost_silently_is_replaced(autojump_clock):
         assert dials.dialed == [0, 1, 1]
 
 
-@pytest.mark.slow
 async def test_a_spare_that_was_lost_silently_neither_gets_a_write_nor_delays_it_for_long(autojump_clock):
     async with client_of_three() as (client, dials), client.lease(30):
         await trio.sleep(11)
@@ -173,7 +162,6 @@ async def test_a_spare_that_was_lost_silently_neither_gets_a_write_nor_delays_it
             await client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_a_distant_spare_is_used_although_the_dial_fails_first(autojump_clock):
     async with client_of_three() as (client, dials), client.lease(6), trio.open_nursery() as nursery:
         await trio.sleep(3)
@@ -190,8 +178,6 @@ async def raise_bug():
     raise ZeroDivisionError
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("fail", [fail_lookup, trio.sleep_forever, raise_bug])
 async def test_a_spare_that_cannot_be_opened_is_silent_and_tried_ever_more_rarely(autojump_clock, caplog, fail):
     caplog.set_level(logging.INFO, "trioetcd.client")
@@ -204,7 +190,6 @@ async def test_a_spare_that_cannot_be_opened_is_silent_and_tried_ever_more_rarel
         assert f"{dials.urls[1]}: no response yet" in client._channel.describe_endpoints()
 
 
-@pytest.mark.slow
 async def test_successive_leases_do_not_dial_more_often(autojump_clock):
     async with client_of_three() as (client, dials):
         for _ in range(10):
@@ -214,7 +199,6 @@ async def test_successive_leases_do_not_dial_more_often(autojump_clock):
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["trioetcd", "etcd"])
 def test_the_spare_works_with_tls_and_a_login(tmp_path, kind):
     """One member has two names, so that the test needs no election."""

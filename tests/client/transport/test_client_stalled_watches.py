@@ -16,8 +16,6 @@ from trioetcd.client import connect
 from trioetcd.client.blocks import background
 from trioetcd.testing.virtual import VirtualEtcd
 
-pytestmark = pytest.mark.slow(quick_cases=1)
-
 
 class Scene:
     """Three members. New connections lead to `victim`, a follower, until `choose` is replaced."""
@@ -62,8 +60,6 @@ async def wait_value(mirror, value):
             return
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("route", "transport", "fault"),
     [
@@ -89,8 +85,6 @@ async def test_a_watch_and_a_mirror_leave_a_stalled_member(autojump_clock, route
         assert not mirror.is_stale
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("turn", range(3))
 @pytest.mark.parametrize("is_mirror", [False, True])
 async def test_a_balancer_that_keeps_choosing_the_frozen_member_only_delays_the_move(autojump_clock, is_mirror, turn):
@@ -105,7 +99,6 @@ async def test_a_balancer_that_keeps_choosing_the_frozen_member_only_delays_the_
             await (wait_value(follower, b"new") if is_mirror else anext(follower))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("route", "transport", "fault"),
     [("connections", "grpc", "disk"), ("connections", "json", "disk"), ("streams", "grpc", "frozen")],
@@ -126,7 +119,6 @@ async def test_a_mirror_that_cannot_move_is_stale_until_its_member_recovers(
         assert (mirror.is_stale, mirror.seconds_since_contact < 12, mirror[""]) == (False, True, b"new")
 
 
-@pytest.mark.slow
 async def test_a_watch_on_a_replaced_connection_stays_until_its_member_stalls(autojump_clock):
     async with scene_of() as scene, scene.connect("connections", "grpc") as client, client.watch("k") as watch:
         victim = scene.etcd.member(scene.victim)
@@ -143,7 +135,6 @@ async def test_a_watch_on_a_replaced_connection_stays_until_its_member_stalls(au
             assert (await anext(watch)).value == b"new"
 
 
-@pytest.mark.slow
 async def test_a_watch_resumes_if_a_proxy_hides_the_end_of_its_stream(autojump_clock):
     async with scene_of() as scene, scene.connect("streams", "grpc") as client, client.watch("k") as watch:
         await scene.etcd.kill(scene.victim)
@@ -153,7 +144,6 @@ async def test_a_watch_resumes_if_a_proxy_hides_the_end_of_its_stream(autojump_c
             assert (await anext(watch)).value == b"new"
 
 
-@pytest.mark.slow
 async def test_an_expired_token_does_not_hide_a_stall(autojump_clock):
     async with scene_of(auth=True) as scene, scene.connect("endpoints", "grpc") as client, client.watch("k") as watch:
         client._channel._session.token = "expired.1"
@@ -163,8 +153,6 @@ async def test_an_expired_token_does_not_hide_a_stall(autojump_clock):
             assert (await anext(watch)).value == b"new"
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(("route", "transport"), [("streams", "grpc"), ("connections", "json")])
 async def test_a_healthy_mirror_stays_behind_a_balancer_that_chooses_at_random(autojump_clock, route, transport):
     random = Random(1)
@@ -176,8 +164,6 @@ async def test_a_healthy_mirror_stays_behind_a_balancer_that_chooses_at_random(a
             assert (mirror.is_stale, mirror._loads) == (False, 1)
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(("route", "transport"), [("streams", "grpc"), ("connections", "json")])
 async def test_a_mirror_stays_until_its_member_stalls_behind_a_balancer_that_avoids_busy_members(
     autojump_clock, route, transport
@@ -258,8 +244,6 @@ async def test_a_watch_behind_a_grpc_proxy_moves_only_if_probes_keep_failing(
     assert (len(watches) > 1) == moves
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_a_large_event_arrives_on_a_slow_link(autojump_clock, transport):
     async def dial(_endpoint):

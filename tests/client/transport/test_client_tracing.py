@@ -72,7 +72,6 @@ def headers(monkeypatch):
     return found
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("wire", ["grpc", "json"])
 @for_each_client
 async def test_a_call_is_a_child_span_without_its_key_or_value(flavor, etcd, headers, monkeypatch, wire):
@@ -143,7 +142,6 @@ def test_without_a_provider_only_an_incoming_trace_is_passed_on(etcd, headers):
     assert set(headers) == {f"00-{0xABC:032x}-{0xDEF:016x}-01"}
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_client_does_not_import_opentelemetry(etcd):
     program = f"""

@@ -10,7 +10,6 @@ from trioetcd.client.transport.methods import METHODS
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("turns", range(7))
 async def test_a_watch_started_during_a_connection_reset_fails_with_a_retryable_error(autojump_clock, turns):
     request = m.WatchRequest(create_request=m.WatchCreateRequest(key=b"key"))

@@ -51,8 +51,6 @@ async def outcome_of(call):
     return "accepted"
 
 
-@pytest.mark.long(ci_cases=11)
-@pytest.mark.slow(unless={"body": b"{}"})
 @pytest.mark.parametrize("credentials", [None, ("alice", "pw")])
 @pytest.mark.parametrize("body", BODIES)
 async def test_no_call_accepts_a_web_servers_200(autojump_clock, body, credentials):
@@ -61,7 +59,6 @@ async def test_no_call_accepts_a_web_servers_200(autojump_clock, body, credentia
     assert {way: outcome for way, outcome in outcomes.items() if outcome != "refused"} == {}
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("body", BODIES)
 async def test_only_two_rpcs_may_respond_with_an_empty_object(autojump_clock, body):
     unary = [kind for kind, method in METHODS.items() if not method.is_streamed]
@@ -81,7 +78,6 @@ def servers():
         }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("credentials", [None, ("alice", "pw")])
 @pytest.mark.parametrize("mismatch", ["an unknown CA", "no TLS on the server", "no TLS on the client"])
 async def test_every_call_reports_a_tls_mismatch_without_retrying(servers, mismatch, credentials):

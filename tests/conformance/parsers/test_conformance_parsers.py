@@ -13,7 +13,7 @@ from tests.conformance.parsers.both import Input, by_etcd, by_trioetcd, run_go
 from tests.conformance.parsers.differences import PARSED_DIFFERENTLY
 from trioetcd.config.flags import BY_NAME, Support
 
-pytestmark = [pytest.mark.conformance, pytest.mark.slow]
+pytestmark = pytest.mark.conformance
 
 COUNTS = {
     inputs.member_list: 1000,

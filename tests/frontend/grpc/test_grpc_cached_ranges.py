@@ -31,7 +31,6 @@ def member_with_cached(response: m.RangeResponse) -> FakeMember:
     return member
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("count", "value_bytes"), [(900, 1_000), (1, 900_000)])
 async def test_waiting_responses_do_not_copy_cached_pairs(count: int, value_bytes: int) -> None:
     async with serving(member_with_cached(list_of(count, value_bytes)), tcp=False) as server:

@@ -63,7 +63,6 @@ async def assert_intact(client, gets):
     assert [one.messages(m.RangeResponse)[0].kvs[0].value == VALUE for one in gets] == [True] * len(gets)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("window_bytes", [16 << 20, 100_000], ids=["full socket", "full window"])
 async def test_renewals_pass_large_responses(autojump_clock, window_bytes):
     async with slow_client(window_bytes) as client:
@@ -79,7 +78,6 @@ async def test_renewals_pass_large_responses(autojump_clock, window_bytes):
         await assert_intact(client, gets)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delay_seconds", [0, 0.05, 1])
 @pytest.mark.parametrize(
     ("path", "request_", "error"),
@@ -102,7 +100,6 @@ async def test_other_urgent_calls_pass_large_responses(autojump_clock, delay_sec
         await assert_intact(client, gets)
 
 
-@pytest.mark.slow
 async def test_a_burst_of_renewals_that_needs_several_turns_passes(autojump_clock, monkeypatch):
     monkeypatch.setattr(output, "_UNSORTED_PIECES_MAX", 100)
     async with slow_client() as client:
@@ -113,7 +110,6 @@ async def test_a_burst_of_renewals_that_needs_several_turns_passes(autojump_cloc
         await assert_intact(client, gets)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "request_"), [(RANGE, m.RangeRequest(key=b"small")), (GRANT, m.LeaseGrantRequest(TTL=600))]
 )
@@ -137,7 +133,6 @@ async def test_a_client_that_never_reads_is_read_only_within_the_limits(autojump
         assert {one.status for one in calls} == {(0, "")}
 
 
-@pytest.mark.slow
 async def test_only_a_limited_number_of_open_calls_pass_the_postponed_ones(autojump_clock, monkeypatch):
     monkeypatch.setattr(backpressure, "_PASSED_MAX", 3)
     async with slow_client() as client:
@@ -154,7 +149,6 @@ async def test_only_a_limited_number_of_open_calls_pass_the_postponed_ones(autoj
         await client.until(lambda: streams[-1].data)
 
 
-@pytest.mark.slow
 async def test_a_renewal_passes_on_a_real_socket(monkeypatch):
     sessions, receive = [], GrpcSession.data_received
     monkeypatch.setattr(GrpcSession, "data_received", lambda self, data: sessions.append(self) or receive(self, data))

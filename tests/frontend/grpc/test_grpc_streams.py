@@ -133,7 +133,6 @@ async def start_unread_watch(member: FakeMember, client: GrpcClient) -> int:
     return watch
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "data", [framed(creation(bytes(16_000))), b"\0" + b"\xff" * 16_000], ids=["requests", "an oversized request"]
 )

@@ -284,7 +284,6 @@ async def test_headers_over_the_size_limit_reset_the_stream_but_keep_the_connect
             assert (await client.call(PUT, m.PutRequest(key=b"k"))).status == (0, "")
 
 
-@pytest.mark.slow
 async def test_interleaved_large_requests_are_throttled_by_flow_control_and_all_succeed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -88,7 +88,6 @@ def calling(request, monkeypatch):
         yield open_caller
 
 
-@pytest.mark.slow
 async def test_permissions(autojump_clock, calling):
     async with calling() as caller:
         await set_up(caller.member)
@@ -102,7 +101,6 @@ async def test_permissions(autojump_clock, calling):
         assert await caller.code(RENEW, {"ID": 1}, alice) is Code.OK
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_limits(autojump_clock, calling):
     async with calling(max_request_bytes=200, max_txn_ops=1) as caller:
         assert await caller.code(PUT, KEY | {"value": "YWFh" * 100}) is Code.INVALID_ARGUMENT
@@ -111,7 +109,6 @@ async def test_limits(autojump_clock, calling):
         assert await caller.code(RANGE, KEY | {"revision": 100}) is Code.OUT_OF_RANGE
 
 
-@pytest.mark.slow
 async def test_calls_through_a_follower_with_and_without_a_leader(autojump_clock, calling):
     async with calling(3) as caller:
         await caller.member.services.lease.lease_grant(m.LeaseGrantRequest(TTL=60, ID=1), ANYONE)
@@ -124,7 +121,6 @@ async def test_calls_through_a_follower_with_and_without_a_leader(autojump_clock
         assert await caller.code(PUT, KEY, (b"Grpc-Timeout", b"1S")) is Code.DEADLINE_EXCEEDED
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("path", "message"), [(PUT, KEY), (RANGE, KEY), (RENEW, {"ID": 1})])
 async def test_a_disconnect_cancels_the_call(autojump_clock, calling, path, message):
     async with calling(3) as caller:
@@ -138,7 +134,6 @@ async def test_a_disconnect_cancels_the_call(autojump_clock, calling, path, mess
         assert (started, sum(handled), handled[Code.CANCELED]) == (3, 3, 1)
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_the_audit_log_has_one_record_per_write(autojump_clock, calling):
     async with calling(audit_log=Path("audit")) as caller:
         await set_up(caller.member)

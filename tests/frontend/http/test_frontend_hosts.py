@@ -30,7 +30,6 @@ async def ask(
     return response
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     ("host", "name"),
     [
@@ -64,7 +63,6 @@ async def test_the_host_whitelist_is_enforced(autojump_clock: MockClock, host: s
                 assert b"access-control-allow-origin" not in response.headers
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("host", ["stranger:2379", "ETCD", "[::2]:2379"])
 async def test_the_suggested_whitelist_admits_the_host(autojump_clock: MockClock, host: str) -> None:
     async with MemoryCluster(1, **SETTINGS) as cluster:
@@ -86,7 +84,6 @@ async def test_cors_headers_are_sent_only_to_allowed_origins(autojump_clock: Moc
                 assert b"access-control-allow-origin" not in other.headers
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("flag", ["https://pages", "https://pages,*", "https://Pages:443"])
 @pytest.mark.parametrize("has_gateway", [True, False])
 async def test_only_an_origin_that_is_listed_by_name_may_send_credentials(
@@ -106,7 +103,6 @@ async def test_only_an_origin_that_is_listed_by_name_may_send_credentials(
                 assert b"access-control-allow-credentials" not in other.headers
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     ("method", "path", "status"),
     [

@@ -97,7 +97,6 @@ async def send(cluster: MemoryCluster, sent: Sent, port: int = 2379) -> Response
     return response
 
 
-@pytest.mark.slow
 async def test_foreign_pages_are_refused_until_the_flag_in_the_refusal_is_set(autojump_clock: MockClock) -> None:
     by_flag: dict[str, list[Sent]] = {}
     async with MemoryCluster(1, **SETTINGS) as cluster:
@@ -113,7 +112,6 @@ async def test_foreign_pages_are_refused_until_the_flag_in_the_refusal_is_set(au
                 assert (await send(cluster, sent)).status in (200, 201), (flag, sent)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("origin", ["tauri://localhost", "chrome-extension://abc", "moz-extension://1-a", "app2://x"])
 async def test_an_app_can_be_listed_without_allowing_every_website(autojump_clock: MockClock, origin: str) -> None:
     sent = (STATUS, "10.0.0.1:2379", BROWSER | {"Origin": origin, "Sec-Fetch-Site": "cross-site"})

@@ -33,7 +33,6 @@ async def sample_a_busy_task() -> Counter[tuple[CodeLocation, ...]]:
     return stacks
 
 
-@pytest.mark.slow
 async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
     before = signal.getsignal(signal.SIGPROF)
     stacks = await sample_a_busy_task()
@@ -43,8 +42,6 @@ async def test_profile_stacks_are_sampled_from_the_event_loop() -> None:
     assert sum(here) > sum(stacks.values()) / 2
 
 
-@pytest.mark.slow  # Go compiles pprof on first use
-@pytest.mark.long  # builds a Go tool
 async def test_go_tool_pprof_reads_the_profile(tmp_path: Path) -> None:
     go = require("go")
     stacks = await sample_a_busy_task()

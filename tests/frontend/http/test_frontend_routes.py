@@ -22,7 +22,6 @@ NOT_FOUND = b'{"error":"Not Found","code":5,"message":"Not Found"}'
 NOT_ALLOWED = b'{"error":"Method Not Allowed","code":12,"message":"Method Not Allowed"}'
 
 
-@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize(
     ("method", "target", "status", "body", "fields"),
     [
@@ -78,7 +77,6 @@ async def test_put_is_routed_with_a_v3beta_prefix_percent_encoding_or_a_query_st
     assert response.status == 200
 
 
-@pytest.mark.slow
 async def test_a_redirect_never_leads_to_another_host(autojump_clock, serve) -> None:
     """Browsers read a backslash as a slash, and ignore tabs and line breaks in a URL."""
     parts = ("", "/", "\\", "%2F", "%5C", "%09", "%0D%0A", "./", "../", "@", "http://")

@@ -136,7 +136,6 @@ async def test_a_client_disconnect_cancels_its_call(
 ELEMENTS = b",".join([b'{"a":1}'] * 40_000)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "status"),
     [

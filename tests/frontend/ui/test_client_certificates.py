@@ -18,7 +18,7 @@ from tests.harness.servers import Server, http_connection, lone_member, running
 from tests.process.client import b64
 from trioetcd.cli import main
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 OWN_PAGE = {"Sec-Fetch-Site": "same-origin"}
 LISTED = "https://listed.example"

@@ -12,7 +12,7 @@ from tests.frontend.ui.nginx import nginx
 from tests.harness.servers import Server, cluster_of, lone_member, running
 from tests.process.client import b64, call, put
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 FAST_TIMEOUTS = "{ const real = setTimeout; setTimeout = (run, ms) => real(run, ms > 10_000 ? ms / 10 : ms) }"
 
 
@@ -138,7 +138,6 @@ async def test_a_stale_page_dims_a_draft_once(server: Server, tmp_path) -> None:
             assert await page.value(f"{around}.filter((one) => getComputedStyle(one).opacity < 1).length") == 1
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(
     ("search", "found"), [("", "250 keys, showing the first 200 rows"), ("n", "The first 200 matching keys")]
 )

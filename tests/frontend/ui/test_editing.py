@@ -28,7 +28,7 @@ from tests.frontend.ui.firefox import Firefox, firefox
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import b64, call, put
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 UNWATCHED = {"v3/watch": "mute"}
 
 
@@ -55,7 +55,6 @@ def visit(browser, server: Server, tmp_path):
     return partial(dashboard, server, tmp_path, browser=browser)
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("detour", ["none", "reopen", "format", "unwatched"])
 async def test_only_overwrite_replaces_another_clients_change(server: Server, visit, detour: str) -> None:
     put(server, detour, "first")
@@ -127,7 +126,6 @@ async def test_a_change_stops_a_deletion(server: Server, visit, faults: dict[str
     assert stored(server, "doomed") == "theirs"
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize(
     ("before", "typed", "after"),
     [
@@ -303,7 +301,6 @@ async def test_an_abandoned_name_is_forgotten(server: Server, visit) -> None:
         assert await page.value(f"{NAME}.value") == "three/"
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("last", ["mine", "mine, continued"])
 @pytest.mark.parametrize("is_new", [True, False])
 async def test_a_save_whose_response_was_lost_is_no_conflict(server: Server, visit, is_new: bool, last: str) -> None:

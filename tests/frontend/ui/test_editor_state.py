@@ -10,7 +10,6 @@ import pytest
 from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import require
 
-pytestmark = pytest.mark.slow
 SEEDS = 500
 
 

@@ -69,7 +69,6 @@ async def test_one_member_reports_the_status_of_all_members(autojump_clock: Mock
         assert set(errors.values()) == {None}
 
 
-@pytest.mark.slow
 async def test_a_new_leader_reports_no_lag_for_a_member_that_it_has_not_heard_from(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
 
@@ -89,7 +88,6 @@ async def test_a_new_leader_reports_no_lag_for_a_member_that_it_has_not_heard_fr
         assert (await lags())[f"{former.id:x}"] == 1
 
 
-@pytest.mark.slow
 async def test_a_member_reports_how_long_a_peer_has_been_disconnected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_ui=True) as cluster:
 
@@ -108,7 +106,6 @@ async def test_a_member_reports_how_long_a_peer_has_been_disconnected(autojump_c
             assert await outages() == {}
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("address", "shown"), [(("10.0.0.2", 80), "10.0.0.2:80"), (("::1", 80, 0, 0), "[::1]:80")])
 async def test_an_error_names_an_address_as_host_and_port(
     autojump_clock: MockClock, monkeypatch, address: tuple, shown: str

@@ -26,7 +26,7 @@ from tests.process.client import put
 from trioetcd.api import messages as m
 from trioetcd.client import blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @contextmanager

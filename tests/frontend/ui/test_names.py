@@ -30,7 +30,7 @@ from tests.frontend.ui.dashboard import (
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import call, put
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 SCRIPTS = {
     "Latin": (0x21, 0x24F),
@@ -160,7 +160,6 @@ async def test_a_visible_name_is_shown_unchanged_and_typing_it_finds_its_key(
                 await page.wait(f"{names()}.includes({json.dumps(name)})")
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("group", WRITTEN)
 async def test_ordinary_names_have_no_marks(server: Server, tmp_path, group: str) -> None:
     keys = sorted(WRITTEN[group], key=str.encode)

@@ -16,7 +16,7 @@ from tests.frontend.ui.browser import Page, browsing, chromium
 from tests.harness.servers import Server, free_ports, http_connection, lone_member, running
 from tests.process.client import b64
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 PUT = json.dumps({"key": b64("x")})
 ATTEMPTS = """(async (url, put) => {

@@ -12,7 +12,7 @@ from trioetcd.api.errors import Code
 from trioetcd.cli import main
 from trioetcd.testing.server import MemoryServer
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture

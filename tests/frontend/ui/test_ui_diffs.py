@@ -10,7 +10,7 @@ from tests.frontend.ui.dashboard import dashboard, fill, picture, says, shows, t
 from tests.harness.servers import Server, lone_member, running
 from tests.process.client import put
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 LINE = " ".join(f"setting-{number:03}=default" for number in range(130))
 FIELDS = {f"field-{number}": "default" for number in range(30)}

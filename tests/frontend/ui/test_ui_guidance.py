@@ -37,7 +37,7 @@ from trioetcd.api.errors import ErrorKind
 from trioetcd.cli import main
 from trioetcd.client import blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 IS_IN_VIEW = """((element) => {
     const { x, top, bottom } = element.getBoundingClientRect();
@@ -116,7 +116,6 @@ async def test_an_arabic_value_runs_from_right_to_left_but_json_does_not(server:
         assert await page.value(f"getComputedStyle({VALUE}).direction") == "ltr"
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_deleted_key_has_its_history_and_names_undo(server: Server, tmp_path, is_compacted: bool) -> None:
     for values in (["earlier life"], ["first", "second"]):

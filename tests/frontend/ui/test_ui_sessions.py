@@ -22,7 +22,7 @@ from tests.process.client import b64, call, put
 from trioetcd.api import messages as m
 from trioetcd.client import blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 # Hidden elements, fields and the address count too, and so does a state that lasts for only one frame.
 RECORD = """{

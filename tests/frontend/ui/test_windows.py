@@ -13,7 +13,7 @@ from tests.frontend.ui.nginx import nginx
 from tests.harness.servers import cluster_of, free_ports, lone_member, running
 from tests.process.client import put
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 KEYS = [f"key-{number}" for number in range(10)]
 
 
@@ -33,7 +33,6 @@ async def windows(url: str, profile: Path) -> AsyncIterator[dict[str, Page]]:
         yield pages
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("route", ["http", "https", "nginx", "nginx-https"])
 async def test_ten_windows_show_save_and_follow_their_keys(route: str, tmp_path: Path) -> None:
     chromium()  # Skips the test before the member starts.

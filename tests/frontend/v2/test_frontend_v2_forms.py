@@ -11,7 +11,6 @@ from trioetcd.frontend.v2.forms import Parameters
 from trioetcd.storage.v2.errors import V2Error, V2ErrorKind
 
 
-@pytest.mark.slow
 @given(st.binary() | st.text("=%+ _\\\r\n3Dx").map(str.encode), st.sampled_from(["", "=\\ _\r\n\t"]))
 def test_a_value_survives_encoding(value: bytes, unescaped: str) -> None:
     for encoded in (quote_plus(value), quote_from_bytes(value, safe=unescaped)):

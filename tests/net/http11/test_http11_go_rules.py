@@ -169,7 +169,6 @@ def test_chunked_transfer_encoding_is_ignored_in_http_1_0_requests(reader: Reque
     assert (request.version_1_0, request.complete, request.body) == (True, True, b"")
 
 
-@pytest.mark.slow
 def test_headers_are_not_rescanned_for_every_byte() -> None:
     """Rescanning a megabyte of headers for each arriving byte would block the event loop for minutes."""
     reader = make_reader(head_bytes_max=1 << 20)

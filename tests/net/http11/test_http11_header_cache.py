@@ -19,7 +19,6 @@ def facts(request: Request) -> tuple[object, ...]:
     return (request.method, request.target, request.headers, body_of(request), request.keep_alive, request.complete)
 
 
-@pytest.mark.slow
 def test_headers_that_differ_only_in_content_length_are_parsed_once(monkeypatch) -> None:
     parsed = []
 

@@ -69,7 +69,6 @@ async def converse(rig: Rig, bodies: list[bytes], random: Random) -> list[bytes]
     return answers
 
 
-@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("seed", range(20))
 async def test_every_request_gets_one_response_in_order(autojump_clock: MockClock, seed: int) -> None:
     """Pipelining, fragmentation, response timing and the client's reads are all random."""

@@ -44,7 +44,6 @@ def written(target: str, body: bytes | list[bytes]) -> bytes:
     return head + b"Transfer-Encoding: chunked\r\n\r\n" + chunks + b"0\r\n\r\n"
 
 
-@pytest.mark.slow
 @given(sent=requests, cuts=st.sets(st.integers(1, 600), max_size=8))
 def test_requests_are_parsed_identically_however_input_is_split(
     sent: list[tuple[str, bytes | list[bytes]]], cuts: set[int]
@@ -64,7 +63,6 @@ def test_requests_are_parsed_identically_however_input_is_split(
     assert whole == [(target, body if isinstance(body, bytes) else b"".join(body)) for target, body in sent]
 
 
-@pytest.mark.slow
 @given(pieces=fragments)
 def test_random_input_raises_no_exception_other_than_http_error(pieces: list[bytes]) -> None:
     reader = make_reader()

@@ -115,7 +115,6 @@ def bytes_before_each_ack(output):
     return sizes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("window", "size", "expected"), [(MB, 0, 0), (MB, 3 * MB, MB), (3 * MB, MB, MB), (100 * MB, 20 * MB, 16 << 20)]
 )

@@ -183,7 +183,6 @@ def test_the_reserved_bit_of_a_frame_is_ignored() -> None:
     assert [event.id for event in events if isinstance(event, Stream)] == [1]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("ended_by", ["client", "server"])
 def test_a_few_control_frames_per_request_do_not_trigger_the_rate_limit(ended_by: str) -> None:
     server, _ = opened(headers(1))
@@ -228,7 +227,6 @@ def test_floods_of_control_frames_or_empty_data_frames_are_rate_limited(chore: b
     assert goaway_code(server) == E.ENHANCE_YOUR_CALM
 
 
-@pytest.mark.slow
 def test_the_header_cache_is_bounded() -> None:
     heads = HeaderBlockCache()
     for number in range(5000):

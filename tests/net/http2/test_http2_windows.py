@@ -157,7 +157,6 @@ def test_a_server_may_not_exceed_a_grown_window():
     assert download.client.fault.code == f.ErrorCode.FLOW_CONTROL_ERROR
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("direction", [Download, Upload])
 def test_h2_always_has_between_1_and_16_mib_of_credit_on_a_changing_link(direction, seed):

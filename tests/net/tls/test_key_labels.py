@@ -76,7 +76,6 @@ def signed_tokens(method: str, *, private: Path | None = None, public: Path | No
     return SignedTokens(config=config, read_file=Path.read_bytes, wall_seconds=lambda: 0.0)
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("name", KEYS)
 def test_listeners_clients_and_tokens_accept_the_key(name: str, tmp_path: Path) -> None:
     pair = write_pair(tmp_path, name)
@@ -85,7 +84,6 @@ def test_listeners_clients_and_tokens_accept_the_key(name: str, tmp_path: Path) 
     signed_tokens(KEYS[name][0], private=pair.key.path)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("name", KEYS)
 def test_etcd_accepts_the_key(name: str, tmp_path: Path) -> None:

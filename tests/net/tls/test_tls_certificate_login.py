@@ -41,7 +41,6 @@ def url(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Itera
         yield secure
 
 
-@pytest.mark.slow
 def test_a_context_logs_in_once_it_offers_http2(url: str, authority: Authority, root: KeyPair) -> None:
     context = ssl.create_default_context(cafile=authority.file.path)
     context.load_cert_chain(root.certificate.path, root.key.path)
@@ -52,7 +51,6 @@ def test_a_context_logs_in_once_it_offers_http2(url: str, authority: Authority, 
         client.put("k", "v")
 
 
-@pytest.mark.slow
 def test_the_cli_logs_in_without_verifying_the_server(url: str, root: KeyPair) -> None:
     flags = [f"--cert={root.certificate.path}", f"--key={root.key.path}", "--insecure-skip-tls-verify"]
     result = CliRunner().invoke(main, ["put", "k", "v", f"--endpoints={url}", "--command-timeout=60s", *flags])

@@ -113,7 +113,6 @@ def tls_of(authority: Authority, name: str = "alice") -> Tls:
     return Tls(ca=authority.file.path, cert=pair.certificate.path, key=pair.key.path)
 
 
-@pytest.mark.slow
 async def test_certificates_are_renewed_while_a_tls_cluster_serves_clients(
     network: SecureNetwork, authority: Authority, own: KeyPair
 ) -> None:

@@ -21,7 +21,6 @@ runpy.run_module("trioetcd", run_name="__main__")
 LISTEN = "--listen-peer-urls=unix://peer:1 --listen-client-urls=unixs://a:1 --advertise-client-urls=unixs://a:1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("line", [f"serve --auto-tls {LISTEN}", "get key --endpoints=unixs://b:1"])
 def test_the_error_names_the_setting(line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -128,7 +128,6 @@ async def test_the_record_of_closed_connections_is_bounded(tmp_path: Path) -> No
     assert names(presented) == ["later"]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("kind", "subject"), [("certificate", "a certificate"), ("crl", "a CRL"), ("presented", "a peer's certificate")]
 )
@@ -147,7 +146,6 @@ async def test_warnings_start_30_days_before_the_expiry(autojump_clock, nursery,
     assert capture.entries[0]["expires"] == "1971-01-01T00:00:00Z"
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_grpc_proxy_warns_about_its_certificate_and_exports_its_expiry(tmp_path: Path) -> None:
     file, key = issue_for_days(CA, tmp_path / "proxy", name="proxy", days=(-345, 20))
@@ -173,7 +171,6 @@ def test_the_grpc_proxy_warns_about_its_certificate_and_exports_its_expiry(tmp_p
     assert samples["trioetcd_certificate_lifetime_seconds"].value == pytest.approx(365 * DAY_SECONDS, abs=60)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_grpc_proxy_exports_the_expiry_of_the_files_that_it_uses_for_members(tmp_path: Path) -> None:
     now = datetime.now(UTC)

@@ -60,8 +60,6 @@ def check(role: str, verdicts: list[tuple[Case, str]], *, is_etcd: bool = False)
 
 
 @pytest.mark.parametrize(("role", "version"), [("client", "TLSv1_2"), ("client", "TLSv1_3"), ("peer", "TLSv1_3")])
-@pytest.mark.slow
-@pytest.mark.long(when=lambda version: version == "TLSv1_2")
 async def test_listeners_accept_and_reject_the_expected_certificates(
     authority: Authority, tmp_path: Path, role: str, version: str
 ) -> None:
@@ -72,8 +70,6 @@ async def test_listeners_accept_and_reject_the_expected_certificates(
 @pytest.mark.parametrize(
     ("dial", "version"), [(dialer_verdict, "TLSv1_2"), (dialer_verdict, "TLSv1_3"), (library_verdict, "TLSv1_3")]
 )
-@pytest.mark.slow
-@pytest.mark.long(when=lambda dial, version: dial is library_verdict or version == "TLSv1_2")
 async def test_clients_accept_and_reject_the_expected_certificates(
     tmp_path: Path, dial: Callable[..., Awaitable[str]], version: str
 ) -> None:
@@ -82,7 +78,6 @@ async def test_clients_accept_and_reject_the_expected_certificates(
     check("server", [(case, await dial(case, tmp_path, version)) for case in cases + host_cases()])
 
 
-@pytest.mark.slow
 async def test_mutual_peer_tls_accepts_every_certificate_valid_for_client_server_and_peer_use(tmp_path: Path) -> None:
     async def serve(server: TlsServer, stream: trio.SocketStream) -> None:
         await (await server.secure(stream)).aclose()
@@ -98,7 +93,6 @@ async def test_mutual_peer_tls_accepts_every_certificate_valid_for_client_server
                 assert await rejection(client.secure(ours, host="localhost")) == "", case.name
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "parts"),
     [
@@ -119,7 +113,6 @@ async def test_a_certificate_is_rejected_with_its_name_the_reason_and_the_fix(
     assert all(part in reason for part in parts), reason
 
 
-@pytest.mark.slow
 async def test_a_client_certificate_from_a_ca_impersonating_a_trusted_ca_gets_a_tls_alert(
     authority: Authority, tmp_path: Path
 ) -> None:
@@ -137,7 +130,6 @@ async def test_a_client_certificate_from_a_ca_impersonating_a_trusted_ca_gets_a_
         client.decrypt(server.take_output())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("index", range(3))
 def test_a_byte_by_byte_tls_handshake_succeeds_when_several_trusted_cas_share_a_subject(
     tmp_path: Path, index: int
@@ -185,7 +177,6 @@ async def test_a_weak_private_key_is_rejected_at_startup(tmp_path: Path) -> None
 
 
 @pytest.mark.conformance
-@pytest.mark.slow
 def test_a_real_etcd_server_accepts_and_rejects_the_expected_certificates(authority: Authority, tmp_path: Path) -> None:
     own, bundle = authority.issue("localhost", "127.0.0.1"), tmp_path / "bundle.pem"
     bundle.write_text("".join(one.pem for case in chain_cases() for one in case.trusted))
@@ -215,7 +206,6 @@ def test_a_real_etcd_server_accepts_and_rejects_the_expected_certificates(author
 
 
 @pytest.mark.conformance
-@pytest.mark.slow
 def test_etcdctl_accepts_and_rejects_the_expected_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """etcdctl takes the host name from the file name of a Unix socket, so no name needs to resolve."""
     etcdctl = program("etcdctl")

@@ -53,7 +53,6 @@ def url(
         yield secure
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("line", ["put k v", "watch k", "put k v --insecure-skip-tls-verify"])
 def test_the_cli_reports_that_the_server_rejected_the_client_certificate(
     url: str, authority: Authority, rejected: dict[str, KeyPair], line: str
@@ -66,7 +65,6 @@ def test_the_cli_reports_that_the_server_rejected_the_client_certificate(
     assert "ConnectionClosed" not in result.stderr
 
 
-@pytest.mark.slow
 def test_the_log_of_the_member_has_the_reason_that_the_client_refers_to(authority: Authority, tmp_path: Path) -> None:
     def put(host: str) -> Result:
         certificate, key = authority.issue(host)
@@ -84,7 +82,6 @@ def test_the_log_of_the_member_has_the_reason_that_the_client_refers_to(authorit
         assert put(found[1]).stdout == "OK\n"
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["auto", "grpc", "json"])
 @pytest.mark.parametrize("reason", ["revoked", "not allowed", "unknown CA"])
 async def test_the_client_library_reports_that_the_server_rejected_the_client_certificate(

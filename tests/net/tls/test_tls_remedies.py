@@ -123,7 +123,6 @@ def leaf(*extensions: x509.ExtensionType, **options: object) -> Case:
     return case(issue("leaf", ROOT, LOCALHOST, *extensions, **options))
 
 
-@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     ("advice", "wrong", "corrected"),
     [

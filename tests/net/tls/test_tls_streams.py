@@ -53,7 +53,6 @@ async def receive_exactly(stream: trio.abc.Stream, size: int) -> bytes:
     return data
 
 
-@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("size", [1, 2, 16_384, 65_536, 65_537, 3_000_000])
 async def test_data_arrives_intact_through_a_small_socket_send_buffer(
     authority: Authority, size: int, connector: SecureConnector
@@ -71,7 +70,6 @@ async def test_data_arrives_intact_through_a_small_socket_send_buffer(
     await server.aclose()
 
 
-@pytest.mark.slow
 async def test_send_nowait_stops_when_the_send_buffer_is_full_and_resumes_without_losing_data(
     authority: Authority, connector: SecureConnector
 ) -> None:

@@ -1,6 +1,5 @@
 """Compare accounts and both kinds of tokens with a model, while auth is switched on and off and time passes."""
 
-import sys
 from base64 import b64encode
 from collections import Counter
 from contextlib import suppress
@@ -9,7 +8,6 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from tests.harness.seeds import run_seeds
 from tests.simulation.state_checks import copy_of
 from tests.storage.auth.asking import do, refused
 from trioetcd.api import messages as m
@@ -239,7 +237,3 @@ class Scenario:
             actual = refused(error)
         assert actual == expected, f"wrong outcome of a read at {self.now}: {token}: {actual!r}, not {expected!r}"
         self.steps[f"token: {expected or 'accepted'}"] += 1
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

@@ -2,12 +2,9 @@
 
 from collections import Counter
 
-import pytest
-
 from tests.node.auth.accounts_model import run_seed
 
 
-@pytest.mark.slow
 def test_accounts_and_tokens_match_their_model():
     steps = sum(map(run_seed, range(20)), Counter())
     outcomes = ("accepted", "INVALID_AUTH_TOKEN", "AUTH_OLD_REVISION", "PERMISSION_DENIED")

@@ -106,7 +106,6 @@ def token(claims: Claims, *, key: str = "rsa", method: str = "RS256", headers: d
 GOOD: Claims = {"username": "alice", "revision": 7, "exp": NOW + 10}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "key"),
     [
@@ -157,7 +156,6 @@ def test_a_public_key_verifies_but_cannot_sign(public: str) -> None:
     assert refused.value == ApiError(*VERIFY_ONLY)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "claims",
     [
@@ -191,7 +189,6 @@ def _with_header(**header: object) -> str:
     return ".".join((urlsafe_b64encode(json_text.dumps(header)).rstrip(b"=").decode(), claims, signature))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "made",
     [
@@ -301,7 +298,6 @@ def test_an_empty_key_file_is_refused_as_such(
         signed(method, private, public)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("newline", "encoding"), [("\r", "ascii"), ("\r\n", "utf-16"), ("\r\n", "utf-8-sig")])
 def test_keys_are_read_as_editors_save_them(newline: str, encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     token = jwt.PyJWS().encode(json_text.dumps(GOOD), jwt.Key.load(FILES["rsa"], "RS256"))

@@ -74,16 +74,12 @@ def crash_at_each_step(size, hits_all, mode, *, first=1, stride=1):
     raise AssertionError
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda mode: mode is not CrashMode.TORN)
 @pytest.mark.parametrize("mode", CrashMode, ids=lambda mode: mode.name)
 def test_a_lone_founder_never_serves_without_a_login(mode):
     crashes = crash_at_each_step(1, True, mode)
     assert sum(operation.startswith("sync") and ".wal" in operation for _, operation in crashes) > 5
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda victims, mode, part: (victims, mode, part) != ("one", CrashMode.DROP, 2))
 @pytest.mark.parametrize("part", range(1, PARTS + 1))
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.KEEP, CrashMode.TORN], ids=lambda mode: mode.name)
 @pytest.mark.parametrize("victims", ["one", "all"])

@@ -17,7 +17,6 @@ def grant(role, kind, end=b"app0"):
     return m.AuthRoleGrantPermissionRequest(role, m.Permission(kind, b"app/", end))
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("has_key", [False, True])
 async def test_only_a_grant_that_would_leave_wider_access_is_refused(autojump_clock, has_key):
     async with MemoryCluster(1) as cluster:
@@ -38,7 +37,6 @@ async def test_only_a_grant_that_would_leave_wider_access_is_refused(autojump_cl
                 assert {access for one in listed if one.range_end for access in ACCESS[one.permType]} == held
 
 
-@pytest.mark.slow
 async def test_a_member_that_lags_checks_the_current_grants(autojump_clock):
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

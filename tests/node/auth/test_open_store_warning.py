@@ -71,7 +71,6 @@ async def test_an_empty_password_creates_no_store(autojump_clock, variables):
         await member.client.put("key", "value")
 
 
-@pytest.mark.slow
 async def test_the_member_warns_at_each_start_until_authentication_is_on(autojump_clock):
     logs, config = Logs(), member_config(gather({}, IMAGE | {"ETCD_ROOT_PASSWORD": ""}))
     async with logs.cluster(1) as cluster:

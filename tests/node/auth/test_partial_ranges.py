@@ -63,8 +63,6 @@ async def stream_range(member, request, context):
         await anext(responses)
 
 
-@pytest.mark.slow(unless={"end": b"e"})
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("end", [b"e", b"\0"], ids=["bounded", "unbounded"])
 @pytest.mark.parametrize("limited", [READ, WRITE], ids=["read", "write"])
 @pytest.mark.parametrize("part", parts_of(b""))

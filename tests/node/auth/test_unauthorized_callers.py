@@ -127,7 +127,6 @@ async def outcomes(writes, user):
         return found, member.parts.machine.applied.index - applied.index
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("user", [None, "invalid token", "alice"])
 async def test_responses_to_unauthorized_callers_reveal_nothing_about_the_stored_data(autojump_clock: MockClock, user):
     expected, _ = await outcomes([], user)
@@ -143,7 +142,6 @@ async def test_denied_requests_are_not_appended_to_the_raft_log(autojump_clock: 
     assert entries == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_", [m.PutRequest(key=b"a"), txn(OWN_PUT), m.DeleteRangeRequest(key=b"a"), m.CompactionRequest(revision=1)]
 )

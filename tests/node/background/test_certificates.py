@@ -51,8 +51,6 @@ async def monitored(nursery, server):
     return log
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("write", [write_certificate, write_ca, write_crl])
 @pytest.mark.parametrize(("days_left", "message"), [(10, "expires soon; renew it"), (-1, "has expired; renew it")])
 async def test_the_warnings_stop_after_a_renewal(autojump_clock, nursery, tmp_path, write, days_left, message):
@@ -64,7 +62,6 @@ async def test_the_warnings_stop_after_a_renewal(autojump_clock, nursery, tmp_pa
     assert len(log.lines) == 1
 
 
-@pytest.mark.slow
 async def test_the_warnings_stop_after_a_peer_has_renewed_its_certificate(mock_clock, nursery, tmp_path):
     async def connect(days):
         mock_clock.autojump_threshold = math.inf  # the handshake uses real sockets

@@ -85,7 +85,6 @@ async def _isolated_follower(cluster: MemoryCluster) -> MemoryMember:
     return follower
 
 
-@pytest.mark.slow
 async def test_a_watch_on_an_isolated_member_fails_only_if_it_requires_a_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         follower = await _isolated_follower(cluster)
@@ -102,7 +101,6 @@ async def test_a_watch_on_an_isolated_member_fails_only_if_it_requires_a_leader(
             assert scope.cancelled_caught
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("asks", [True, False])
 async def test_a_keep_alive_stream_on_an_isolated_member_fails_only_if_it_requires_a_leader(
     autojump_clock: MockClock, asks: bool
@@ -126,7 +124,6 @@ async def test_a_keep_alive_stream_on_an_isolated_member_fails_only_if_it_requir
         await connection.aclose()
 
 
-@pytest.mark.slow
 async def test_an_observe_stream_that_requires_a_leader_fails_on_an_isolated_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         follower = await _isolated_follower(cluster)
@@ -139,7 +136,6 @@ async def test_an_observe_stream_that_requires_a_leader_fails_on_an_isolated_mem
         await connection.aclose()
 
 
-@pytest.mark.slow
 async def test_the_client_fails_over_to_a_member_with_a_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

@@ -134,8 +134,6 @@ async def test_revision_mode_compacts_every_five_minutes_if_there_are_new_revisi
     assert await rig.run_for(HOUR) == []
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "seconds", "revision"), [(PeriodicCompaction(10.0), 31, 11), (RevisionCompaction(4), 301, 7)]
 )
@@ -150,7 +148,6 @@ async def test_auto_compaction_brings_all_members_to_the_same_compact_revision(
         assert {member.parts.machine.store.compact_revision for member in cluster.members} == {revision}
 
 
-@pytest.mark.slow
 async def test_auto_compaction_works_with_auth_enabled(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1, auto_compaction=RevisionCompaction(4)) as cluster:
         for number in range(10):
@@ -167,8 +164,6 @@ async def test_auto_compaction_works_with_auth_enabled(autojump_clock: MockClock
         assert machine.store.compact_revision == 7
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda up_seconds, down_seconds, size: (up_seconds, down_seconds, size) == (40, 0, 3))
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize(("up_seconds", "down_seconds"), [(40.0, 0.0), (0.0, 40.0)])
 async def test_restarts_more_frequent_than_the_retention_do_not_prevent_compaction(
@@ -187,7 +182,6 @@ async def test_restarts_more_frequent_than_the_retention_do_not_prevent_compacti
         assert max(written_at) - cluster.members[0].parts.machine.store.compact_revision <= 4
 
 
-@pytest.mark.slow
 async def test_daily_restarts_do_not_prevent_compaction_with_a_retention_of_a_month(autojump_clock: MockClock) -> None:
     rig = Rig(PeriodicCompaction(30 * DAY))
     for _ in range(32):
@@ -214,7 +208,6 @@ async def test_revision_mode_compacts_in_a_member_that_never_runs_for_five_minut
         assert cluster.members[0].parts.machine.store.compact_revision == 7
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("offset_seconds", "is_during_restart"), [(1e6, False), (-1e6, False), (-1e6, True)])
 async def test_a_clock_change_neither_shortens_the_retention_nor_stops_compaction(
     autojump_clock: MockClock, offset_seconds: float, is_during_restart: bool

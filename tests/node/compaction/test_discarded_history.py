@@ -15,7 +15,6 @@ from trioetcd.testing.member import MemoryMember
 
 QUOTA = 1_000_000
 OLD_SECONDS = 1210
-pytestmark = pytest.mark.slow
 
 
 async def rewrite(client, percent, *, pause_seconds=0.1):

@@ -52,7 +52,6 @@ async def fill(cluster, *, live=0, history=0, first=0):
     await trio.sleep(memory_monitor.INTERVAL_SECONDS + 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("live", "history", "kept"), [(0, 86, 75), (72, 14, 7)])
 async def test_the_leader_compacts_once_although_its_process_does_not_shrink(
     autojump_clock, memory, tmp_path, live, history, kept
@@ -68,7 +67,6 @@ async def test_the_leader_compacts_once_although_its_process_does_not_shrink(
         )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "measured", "live", "history"),
     [(False, FULL, 0, 90), (True, FULL, 0, 84), (True, FULL, 87, 3), (True, ProcessMemory(None, LIMIT), 0, 90)],
@@ -85,7 +83,6 @@ async def test_history_stays_unless_every_condition_holds(
         assert cluster.members[0].parts.machine.store.compact_revision < 0
 
 
-@pytest.mark.slow
 async def test_a_follower_with_less_memory_only_warns(autojump_clock, memory, tmp_path):
     log = Log(tmp_path)
     async with MemoryCluster(2, compact_when_full=True, log=log.logger) as cluster:
@@ -96,7 +93,6 @@ async def test_a_follower_with_less_memory_only_warns(autojump_clock, memory, tm
         assert leader.parts.machine.store.compact_revision < 0
 
 
-@pytest.mark.slow
 async def test_a_follower_whose_alarm_stops_writes_compacts(autojump_clock, memory):
     async with MemoryCluster(2) as cluster:
         leader = await cluster.wait_leader()
@@ -107,7 +103,6 @@ async def test_a_follower_whose_alarm_stops_writes_compacts(autojump_clock, memo
         await fill(cluster, history=10, first=120)
 
 
-@pytest.mark.slow
 async def test_history_stays_if_live_data_would_keep_the_alarm(autojump_clock, memory):
     async with MemoryCluster(1) as cluster:
         memory[cluster.members[0].name] = ProcessMemory(10 * LIMIT, None)
@@ -128,7 +123,6 @@ async def test_the_metrics_report_the_estimate_and_the_limit(autojump_clock, mem
         assert float(metrics["trioetcd_compact_when_full"]) == flag
 
 
-@pytest.mark.slow
 async def test_a_standby_keeps_its_history_and_names_its_source(autojump_clock, memory, tmp_path, monkeypatch):
     log = Log(tmp_path)
     async with MemoryCluster(1, compact_when_full=True, log=log.logger) as cluster:
@@ -142,7 +136,6 @@ async def test_a_standby_keeps_its_history_and_names_its_source(autojump_clock, 
         assert not log.lines(COMPACTED) + log.lines("failed auto compaction")
 
 
-@pytest.mark.slow
 async def test_a_deletion_at_the_newest_revision_is_compacted_once_it_is_old(autojump_clock, memory):
     async with MemoryCluster(1, compact_when_full=True) as cluster:
         await fill(cluster, live=88)
@@ -154,7 +147,6 @@ async def test_a_deletion_at_the_newest_revision_is_compacted_once_it_is_old(aut
         assert store.index.footprint.history_bytes == 0
 
 
-@pytest.mark.slow
 async def test_compacted_history_leaves_the_disk_before_a_restart_would_exceed_the_limit(autojump_clock, memory):
     async with MemoryCluster(1, compact_when_full=True) as cluster:
         machine = cluster.members[0].parts.machine
@@ -169,7 +161,6 @@ async def stall(_):
     await trio.sleep_forever()
 
 
-@pytest.mark.slow
 async def test_obsolete_records_stay_while_a_large_deletion_keeps_the_write_buffer(autojump_clock, memory, monkeypatch):
     monkeypatch.setattr(Defragmenter, "_reclaim", stall)
     async with MemoryCluster(1) as cluster:
@@ -183,7 +174,6 @@ async def test_obsolete_records_stay_while_a_large_deletion_keeps_the_write_buff
         assert parts.memory_quota.make_room()
 
 
-@pytest.mark.slow
 async def test_a_restart_fits_although_the_alarm_and_the_defragmentation_are_late(autojump_clock, memory, monkeypatch):
     """A slow follower applies the writes that others have admitted, on top of the compacted history on its own disk."""
     monkeypatch.setattr(Defragmenter, "_reclaim", stall)
@@ -203,7 +193,6 @@ async def test_a_restart_fits_although_the_alarm_and_the_defragmentation_are_lat
         assert (await follower.client.get("l", prefix=True, count_only=True)).count == 60
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("phase", ["measuring", "compacting"])
 async def test_writes_do_not_outrun_a_compaction(autojump_clock, memory, monkeypatch, phase):
     """The phase takes 160 more slices, and 1,000 writes are counted whenever it pauses."""

@@ -34,7 +34,6 @@ def machine_of(cluster: MemoryCluster):
     return cluster.members[0].parts.machine
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("live_count", "revisions_kept_min"), [(0, 70), (60, 12), (80, 4)])
 async def test_updates_never_fail_and_when_full_stays(
     autojump_clock: object, tmp_path: Path, live_count: int, revisions_kept_min: int
@@ -54,7 +53,6 @@ async def test_updates_never_fail_and_when_full_stays(
         assert warnings[-1]["revision"] == store.compact_revision
 
 
-@pytest.mark.slow
 async def test_an_alarm_that_history_caused_clears_without_an_operator(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, compact_when_full=False) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
@@ -69,7 +67,6 @@ async def test_an_alarm_that_history_caused_clears_without_an_operator(autojump_
         await member.client.put("hot", VALUE)
 
 
-@pytest.mark.slow
 async def test_a_large_write_that_raises_the_alarm_early_succeeds_when_retried(autojump_clock: object) -> None:
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, compact_when_full=True) as cluster:
         await write(cluster, ["hot"] * 85)
@@ -79,7 +76,6 @@ async def test_a_large_write_that_raises_the_alarm_early_succeeds_when_retried(a
         await cluster.client.put("large", bytes(200_000))
 
 
-@pytest.mark.slow
 async def test_history_is_kept_while_live_data_fills_the_quota(autojump_clock: object, tmp_path: Path) -> None:
     log = Log(tmp_path)
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, compact_when_full=True, log=log.logger) as cluster:
@@ -95,7 +91,6 @@ async def test_history_is_kept_while_live_data_fills_the_quota(autojump_clock: o
         await write(cluster, ["hot"] * 20)
 
 
-@pytest.mark.slow
 async def test_deletions_that_the_last_compaction_kept_are_not_taken_for_live_data(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, compact_when_full=True) as cluster:
         for number in range(30):
@@ -105,7 +100,6 @@ async def test_deletions_that_the_last_compaction_kept_are_not_taken_for_live_da
         await write(cluster, [*live_keys(60), *["hot"] * 30])
 
 
-@pytest.mark.slow
 async def test_a_deletion_can_be_undone_for_ten_minutes(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA) as cluster:
         await write(cluster, live_keys(92))
@@ -118,7 +112,6 @@ async def test_a_deletion_can_be_undone_for_ten_minutes(autojump_clock: object) 
         assert machine_of(cluster).store.compact_revision > 0
 
 
-@pytest.mark.slow
 async def test_an_operators_alarm_compacts_nothing(autojump_clock: object) -> None:
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, compact_when_full=True) as cluster:
         await write(cluster, ["hot"] * 85)
@@ -127,7 +120,6 @@ async def test_an_operators_alarm_compacts_nothing(autojump_clock: object) -> No
         assert machine_of(cluster).store.compact_revision < 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_the_measured_history_is_exactly_what_a_compaction_frees(autojump_clock: object, seed: int) -> None:
     random = Random(seed)
@@ -164,7 +156,6 @@ async def test_the_quota_warning_separates_history_from_live_data(autojump_clock
     assert warning["history-bytes"] == pytest.approx(655_000, rel=0.01)
 
 
-@pytest.mark.slow
 async def test_sampling_does_not_miss_a_single_busy_key_among_many(autojump_clock: object) -> None:
     async with MemoryCluster(1) as cluster:
         for start in range(0, 20_040, 120):

@@ -21,7 +21,6 @@ from trioetcd.testing.cluster import MemoryCluster
 
 QUOTA = 1_000_000
 HOUR = 3600
-pytestmark = pytest.mark.slow
 
 
 async def metric(cluster, name, number=0):

@@ -48,7 +48,6 @@ def machine(monkeypatch):
     return machine
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_repeated", [False, True], ids=["one compaction", "a compaction after every write"])
 @pytest.mark.parametrize("watchers", [0, 9])
 async def test_a_compaction_finishes_under_steady_traffic(autojump_clock, nursery, machine, watchers, is_repeated):

@@ -73,8 +73,6 @@ def payload_to(member: MemoryMember, appends: list[Message]) -> int:
     return sum(len(entry.data) for message in appends if message.to == member.id for entry in message.entries)
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("values", [150, 600])
 async def test_a_follower_receives_what_it_missed_once_whatever_the_size_of_the_store(autojump_clock, appends, values):
     async with filled(values=values) as (cluster, log):
@@ -84,7 +82,6 @@ async def test_a_follower_receives_what_it_missed_once_whatever_the_size_of_the_
         assert 60 * len(VALUE) < payload_to(behind, appends) < 61 * len(VALUE)
 
 
-@pytest.mark.slow
 async def test_a_leader_that_has_just_restarted_serves_its_wal(autojump_clock):
     async with filled() as (cluster, log):
         await miss_writes(cluster)
@@ -104,7 +101,6 @@ async def leave_uncommitted(cluster: MemoryCluster, leader: MemoryMember, count:
     cluster.heal()
 
 
-@pytest.mark.slow
 async def test_a_long_uncommitted_tail_is_replaced_after_a_few_probes(autojump_clock, appends):
     async with filled() as (cluster, log):
         former = await cluster.wait_leader()
@@ -118,7 +114,6 @@ async def test_a_long_uncommitted_tail_is_replaced_after_a_few_probes(autojump_c
         assert len([message for message in appends if message.to == former.id]) < 25
 
 
-@pytest.mark.slow
 async def test_entries_that_were_overwritten_in_the_leaders_wal_are_not_served(autojump_clock):
     async with filled(5) as (cluster, log):
         former, behind = await miss_writes(cluster, 10)
@@ -133,7 +128,6 @@ async def test_entries_that_were_overwritten_in_the_leaders_wal_are_not_served(a
         assert not (await behind.client.get("lost", serializable=True)).kvs
 
 
-@pytest.mark.slow
 async def test_a_leader_that_has_received_a_snapshot_does_not_serve_across_it(autojump_clock):
     async with filled(5) as (cluster, log):
         leader, _ = await miss_writes(cluster, 10)
@@ -150,7 +144,6 @@ async def test_a_leader_that_has_received_a_snapshot_does_not_serve_across_it(au
         assert "has received a snapshot" in log.having("needs a snapshot")[-1]["reason"]
 
 
-@pytest.mark.slow
 async def test_purged_entries_need_a_snapshot(autojump_clock):
     async with filled(max_wals=1) as (cluster, log):
         leader, _ = await miss_writes(cluster)
@@ -160,8 +153,6 @@ async def test_purged_entries_need_a_snapshot(autojump_clock):
         assert [(line["level"], "purged" in line["reason"]) for line in log.having("needs a")] == [("info", True)]
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["flip", "zero", "truncate", "unreadable"])
 async def test_a_damaged_segment_causes_a_warning_and_a_snapshot(autojump_clock, damage):
     async with filled() as (cluster, log):
@@ -186,7 +177,6 @@ async def test_a_damaged_segment_causes_a_warning_and_a_snapshot(autojump_clock,
         assert leader.is_leader
 
 
-@pytest.mark.slow
 async def test_a_snapshot_is_sent_if_it_is_smaller_than_the_entries(autojump_clock):
     async with filled() as (cluster, log):
         leader, _ = await miss_writes(cluster, 0)
@@ -197,7 +187,6 @@ async def test_a_snapshot_is_sent_if_it_is_smaller_than_the_entries(autojump_clo
         assert "smaller" in log.having("needs a snapshot")[0]["reason"]
 
 
-@pytest.mark.slow
 async def test_followers_that_stop_acknowledging_hold_only_their_share_of_the_budget(autojump_clock, appends):
     async with filled(5, memory_budget_bytes=4 << 20) as (cluster, log):
         leader, first = await miss_writes(cluster, 0)

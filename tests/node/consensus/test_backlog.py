@@ -47,7 +47,6 @@ def held_bytes(member: MemoryMember) -> int:
     return logged + forwarded + proposed + parts.proposals.status().waiting * len(VALUE)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("through", ["leader", "follower"])
 async def test_a_client_that_retries_while_nothing_commits_is_refused(autojump_clock, through):
     """One follower is down, and the other's fsync stalls (etcd issue 7964)."""
@@ -99,7 +98,6 @@ async def test_a_leader_drops_the_excess_of_followers_that_forward_without_a_lim
             assert held_bytes(leader) < 11 * LIMIT
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", [None, "slow fsync", "failover"])
 async def test_heavy_load_on_all_members_is_served_without_a_refusal(autojump_clock, fault):
     outcomes = {name: Counter() for name in ("m0", "m1", "m2")}
@@ -138,7 +136,6 @@ async def test_a_short_election_timeout_does_not_turn_a_slow_fsync_into_refusals
     assert outcomes == {"ok": 40}
 
 
-@pytest.mark.slow
 async def test_a_follower_whose_database_stalls_stops_accepting_entries(autojump_clock, monkeypatch):
     monkeypatch.setattr(write_behind, "BUFFER_BYTES_MAX", 1000)
     monkeypatch.setattr("trioetcd.assembly.consensus._INFLIGHT_BYTES_MAX", LIMIT)

@@ -52,7 +52,6 @@ def others_than(cluster: MemoryCluster, member: MemoryMember) -> list[int]:
     return [number for number, one in enumerate(cluster.members) if one is not member]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cut", [cut_both_ways, cut_from, cut_to])
 @pytest.mark.parametrize("seed", range(2))
 async def test_an_isolated_leader_never_serves_a_stale_read(autojump_clock: MockClock, cut: Cut, seed: int) -> None:
@@ -90,7 +89,6 @@ async def test_an_isolated_leader_never_serves_a_stale_read(autojump_clock: Mock
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_new_leader_serves_the_writes_that_the_previous_leader_acknowledged(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.05) as cluster:
         for number in range(4):
@@ -103,7 +101,6 @@ async def test_a_new_leader_serves_the_writes_that_the_previous_leader_acknowled
             assert await read(leader, b"key") == b"%d" % number
 
 
-@pytest.mark.slow
 async def test_a_minority_serves_only_serializable_reads_and_status(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
@@ -122,7 +119,6 @@ async def test_a_minority_serves_only_serializable_reads_and_status(autojump_clo
         assert await message_of(lambda: read(lonely, b"key")) == ErrorKind.TIMEOUT.message
 
 
-@pytest.mark.slow
 async def test_a_write_without_a_leader_fails_at_its_deadline(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         lonely, *rest = cluster.members
@@ -137,7 +133,6 @@ async def test_a_write_without_a_leader_fails_at_its_deadline(autojump_clock: Mo
         assert trio.current_time() - began == pytest.approx(REQUEST_SECONDS, abs=0.2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_stalled", [False, True])
 async def test_a_write_to_a_deposed_leader_is_retried_or_times_out_with_a_leader_failure_error(
     autojump_clock, is_stalled
@@ -163,7 +158,6 @@ async def test_a_write_to_a_deposed_leader_is_retried_or_times_out_with_a_leader
         assert await read(old, b"key") == (None if is_stalled else b"value")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_stalled", [False, True])
 async def test_a_write_lost_in_transit_is_retried_or_times_out_with_a_connection_lost_error(autojump_clock, is_stalled):
     async def lose_it():
@@ -189,7 +183,6 @@ async def test_a_write_lost_in_transit_is_retried_or_times_out_with_a_connection
         assert cluster.leader() is leader
 
 
-@pytest.mark.slow
 async def test_a_member_rejoining_after_a_partition_does_not_disrupt_the_cluster(
     autojump_clock: MockClock,
 ) -> None:
@@ -205,7 +198,6 @@ async def test_a_member_rejoining_after_a_partition_does_not_disrupt_the_cluster
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_transaction_with_only_comparisons_is_a_linearizable_read(autojump_clock: MockClock) -> None:
     is_old = m.Compare(target=m.CompareTarget.VALUE, key=b"key", value=b"old")
     local_read = m.RequestOp(request_range=m.RangeRequest(key=b"key", serializable=True))

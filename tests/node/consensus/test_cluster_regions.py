@@ -73,8 +73,6 @@ async def replace_leader(cluster, traffic):
     assert re.search(rb"^etcd_network_snapshot_receive_success\S* [1-9]", new.view.metrics_text(), re.MULTILINE)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda size: size == 5)
 @pytest.mark.parametrize("rtt_ms", [50, 150])
 @pytest.mark.parametrize("size", [3, 5])
 def test_restarts_and_leader_replacement_succeed_under_load_across_regions(size, rtt_ms):
@@ -104,7 +102,6 @@ async def operate(size, rtt_ms):
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("route", "round_trips"), [("leader", 1), ("follower", 2)])
 async def test_a_request_takes_one_round_trip_via_the_leader_and_two_via_a_follower(
     autojump_clock: MockClock, route, round_trips
@@ -120,7 +117,6 @@ async def test_a_request_takes_one_round_trip_via_the_leader_and_two_via_a_follo
             await client.get("a", serializable=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("far_rank", [0, 1])
 async def test_a_stopping_leader_hands_over_to_the_nearer_follower(autojump_clock, far_rank):
     far = None

@@ -29,7 +29,6 @@ def installs(member: MemoryMember, seen: list[str]) -> None:
     member.before_operation = lambda what: seen.append(what) if "db" in what else None
 
 
-@pytest.mark.slow
 async def test_a_member_that_lags_too_far_catches_up_from_a_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         seen: list[str] = []
@@ -44,7 +43,6 @@ async def test_a_member_that_lags_too_far_catches_up_from_a_snapshot(autojump_cl
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_an_install_does_not_wait_behind_large_reads(autojump_clock: MockClock, monkeypatch) -> None:
     scan, turns = StateMachine.scan, []
 
@@ -70,7 +68,6 @@ async def test_an_install_does_not_wait_behind_large_reads(autojump_clock: MockC
     assert 10 <= turns.count("read") <= 30
 
 
-@pytest.mark.slow
 async def test_overwritten_log_entries_do_not_reappear_after_a_snapshot_and_a_restart(
     autojump_clock: MockClock,
 ) -> None:
@@ -80,7 +77,6 @@ async def test_overwritten_log_entries_do_not_reappear_after_a_snapshot_and_a_re
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_member_past_its_snapshot_count_takes_a_snapshot_at_startup_even_without_a_quorum(
     autojump_clock: MockClock,
 ) -> None:
@@ -95,7 +91,6 @@ async def test_a_member_past_its_snapshot_count_takes_a_snapshot_at_startup_even
         await cluster.wait_for(lambda: member.parts.driver.status().snapshot_index, "the member to take a snapshot")
 
 
-@pytest.mark.slow
 async def test_fsync_never_runs_on_the_event_loop_even_with_a_fast_disk(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,7 +124,6 @@ async def test_fsync_never_runs_on_the_event_loop_even_with_a_fast_disk(
         assert in_loop == []
 
 
-@pytest.mark.slow
 async def test_a_member_acknowledges_entries_while_a_received_snapshot_awaits_installation(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
@@ -152,7 +146,6 @@ async def test_a_member_acknowledges_entries_while_a_received_snapshot_awaits_in
         assert leader.is_leader
 
 
-@pytest.mark.slow
 async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, memory_budget_bytes=1_200_000) as cluster:
         leader = await cluster.wait_leader()
@@ -168,7 +161,6 @@ async def test_the_log_in_memory_stays_within_the_memory_budget(autojump_clock: 
         assert behind.parts.machine.store.index.live_count == 150
 
 
-@pytest.mark.slow
 async def test_a_member_without_a_quorum_takes_a_snapshot_when_uncommitted_entries_fill_the_log(
     autojump_clock: MockClock,
 ) -> None:
@@ -186,7 +178,6 @@ async def test_a_member_without_a_quorum_takes_a_snapshot_when_uncommitted_entri
         assert status.log_bytes < 300_000
 
 
-@pytest.mark.slow
 async def test_watchers_survive_a_snapshot_installation(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind), trio.open_nursery() as nursery:
         revision = behind.parts.machine.store.revision
@@ -233,9 +224,7 @@ class CrashInInstallation:
             self._member.power_off(self._mode)
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.SUBSET])
-@pytest.mark.slow
 async def test_a_member_recovers_from_a_crash_at_any_step_of_a_snapshot_installation(
     autojump_clock: MockClock, mode: CrashMode
 ) -> None:
@@ -255,7 +244,6 @@ async def test_a_member_recovers_from_a_crash_at_any_step_of_a_snapshot_installa
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", CrashMode)
 async def test_a_member_recovers_from_a_crash_after_a_snapshot_installation(
     autojump_clock: MockClock, mode: CrashMode
@@ -271,7 +259,6 @@ async def test_a_member_recovers_from_a_crash_after_a_snapshot_installation(
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_member_installs_snapshots_in_quick_succession(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         for _ in range(3):
@@ -290,7 +277,6 @@ async def test_a_member_installs_snapshots_in_quick_succession(autojump_clock: M
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_stalled_snapshot_is_resent_when_the_network_recovers(autojump_clock: MockClock, monkeypatch) -> None:
     always_send_snapshots(monkeypatch)
     async with MemoryCluster(3, **SETTINGS) as cluster:
@@ -315,7 +301,6 @@ async def test_a_stalled_snapshot_is_resent_when_the_network_recovers(autojump_c
         await cluster.wait_converged(timeout_seconds=5)
 
 
-@pytest.mark.slow
 async def test_a_killed_member_with_an_outdated_log_catches_up_from_a_snapshot(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, **SETTINGS) as cluster:
         behind = await follower_of(cluster)
@@ -331,7 +316,6 @@ async def test_a_killed_member_with_an_outdated_log_catches_up_from_a_snapshot(a
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_received_snapshots_that_were_never_installed_are_removed_at_startup(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         for _ in range(3):
@@ -350,7 +334,6 @@ async def test_received_snapshots_that_were_never_installed_are_removed_at_start
         assert [name for name in names if name.startswith("db")] == ["db"]
 
 
-@pytest.mark.slow
 async def test_an_obsolete_received_snapshot_is_removed_when_the_next_arrives(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, **SETTINGS) as cluster:
         await put_many(cluster, 3)
@@ -371,7 +354,6 @@ async def test_an_obsolete_received_snapshot_is_removed_when_the_next_arrives(au
         assert [name for name in names if name.startswith("db")] == ["db"]
 
 
-@pytest.mark.slow
 async def test_a_snapshot_reaches_a_member_whose_disk_pauses_for_longer_than_the_network_timeout(
     autojump_clock: MockClock, monkeypatch
 ) -> None:

@@ -13,7 +13,6 @@ ELECTION_SECONDS = 1.0
 TICK_SECONDS = 0.1
 
 
-@pytest.mark.slow
 async def test_writes_through_any_member_are_visible_on_all(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for writer in cluster.members:
@@ -25,7 +24,6 @@ async def test_writes_through_any_member_are_visible_on_all(autojump_clock: Mock
         assert len(hashes) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [CrashMode.DROP, CrashMode.ZEROED])
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_killed_leader_is_replaced_and_rejoins(autojump_clock: MockClock, mode: CrashMode, seed: int) -> None:
@@ -43,7 +41,6 @@ async def test_a_killed_leader_is_replaced_and_rejoins(autojump_clock: MockClock
         assert cluster.leader() is new
 
 
-@pytest.mark.slow
 async def test_a_graceful_stop_transfers_leadership(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("key", "value")
@@ -56,7 +53,6 @@ async def test_a_graceful_stop_transfers_leadership(autojump_clock: MockClock) -
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_the_cluster_recovers_when_all_members_crash_together(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, snapshot_count=5, snapshot_catchup_entries=2) as cluster:
         for number in range(20):
@@ -71,7 +67,6 @@ async def test_the_cluster_recovers_when_all_members_crash_together(autojump_clo
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_follower_with_a_stalled_disk_does_not_block_writes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.02) as cluster:
         leader = await cluster.wait_leader()
@@ -85,7 +80,6 @@ async def test_a_follower_with_a_stalled_disk_does_not_block_writes(autojump_clo
         assert cluster.leader() is leader
 
 
-@pytest.mark.slow
 async def test_a_failed_fsync_stops_the_member_and_loses_no_acknowledged_write(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -105,7 +99,6 @@ async def test_a_failed_fsync_stops_the_member_and_loses_no_acknowledged_write(a
         assert keys >= {b"before", b"after"}
 
 
-@pytest.mark.slow
 async def test_a_member_exits_if_its_disk_lost_fsynced_log_entries(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -140,7 +133,6 @@ async def test_the_cluster_version_and_member_names_and_client_urls_are_publishe
         ]
 
 
-@pytest.mark.slow
 async def test_a_restarted_member_catches_up_without_waiting_for_the_next_heartbeat(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, heartbeat_interval_ms=5_000, election_timeout_ms=50_000) as cluster:
         leader = await cluster.wait_leader()

@@ -8,7 +8,6 @@ from trioetcd.node.consensus.commit_notices import COMMIT_NOTICE_DELAY_SECONDS
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow
 async def test_idle_followers_learn_the_new_commit_index_after_a_short_delay(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -23,7 +22,6 @@ async def test_idle_followers_learn_the_new_commit_index_after_a_short_delay(aut
         assert trio.current_time() - begin == pytest.approx(COMMIT_NOTICE_DELAY_SECONDS)
 
 
-@pytest.mark.slow
 async def test_a_follower_that_forwarded_a_write_learns_of_the_commit_immediately(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

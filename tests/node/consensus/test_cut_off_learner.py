@@ -1,12 +1,10 @@
 """A learner never campaigns, but must still notice that its leader is gone. `snapshot save` relies on that."""
 
-import pytest
 import trio
 
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow
 async def test_a_learner_reports_a_leader_only_while_it_hears_from_one(autojump_clock):
     async with MemoryCluster(1) as cluster:
         leader = await cluster.wait_leader()

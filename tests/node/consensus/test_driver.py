@@ -17,7 +17,6 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 
 
-@pytest.mark.slow
 async def test_a_new_term_with_the_same_leader_is_detected(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -38,7 +37,6 @@ def enqueue_put(member, value=b"v"):
     return waiter
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_the_driver_writes_entries_to_the_wal_and_the_applier_applies_them(autojump_clock, size):
     tasks = {"wal": set(), "apply": set()}
@@ -58,7 +56,6 @@ async def test_the_driver_writes_entries_to_the_wal_and_the_applier_applies_them
     assert tasks == {"wal": {"RaftDriver"}, "apply": {"Applier"}}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_writes_that_arrive_during_an_fsync_share_the_next_fsync(autojump_clock, size):
     async with MemoryCluster(size, disk_seconds=0.05) as cluster:
@@ -124,7 +121,6 @@ async def test_a_write_waits_for_the_first_election(autojump_clock):
         await waiter.wait()
 
 
-@pytest.mark.slow
 async def test_writes_submitted_during_a_leadership_transfer_all_succeed(autojump_clock):
     async with MemoryCluster(3, disk_seconds=0.005) as cluster:
         leader = await cluster.wait_leader()
@@ -140,7 +136,6 @@ async def test_writes_submitted_during_a_leadership_transfer_all_succeed(autojum
         assert (await leader.client.get("k")).kvs[0].version == len(waiters)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stalled", ["candidate", "voters"])
 async def test_no_election_is_won_before_the_votes_are_durable(autojump_clock, stalled):
     async with MemoryCluster(3) as cluster:
@@ -159,7 +154,6 @@ async def test_no_election_is_won_before_the_votes_are_durable(autojump_clock, s
         assert (has_won_early, candidate.is_leader) == (False, True)
 
 
-@pytest.mark.slow
 async def test_writes_are_rejected_while_too_many_committed_entries_are_unapplied(autojump_clock, monkeypatch):
     monkeypatch.setattr(proposals, "UNAPPLIED_ENTRIES_MAX", 2)
     async with MemoryCluster(3) as cluster:

@@ -20,7 +20,6 @@ async def call(member, name):
     await method(m.RangeRequest(key=b"k", serializable=True), REQUIRE_LEADER)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Watch", "Range"])
 @pytest.mark.parametrize("how", ["kill", "stop"])
 async def test_a_call_that_requires_a_leader_waits_out_a_short_election(autojump_clock, how, name):
@@ -35,7 +34,6 @@ async def test_a_call_that_requires_a_leader_waits_out_a_short_election(autojump
         assert follower.parts.leadership.has_leader
 
 
-@pytest.mark.slow
 async def test_calls_that_require_a_leader_fail_immediately_after_a_long_time_without_a_leader(autojump_clock):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]
@@ -46,7 +44,6 @@ async def test_calls_that_require_a_leader_fail_immediately_after_a_long_time_wi
                 await call(follower, "Watch")
 
 
-@pytest.mark.slow
 async def test_a_stopping_leader_serves_clients_until_it_has_a_successor(autojump_clock):
     async with MemoryCluster(3, disk_seconds=0.05) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.wait_leader()

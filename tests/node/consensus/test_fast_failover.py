@@ -120,8 +120,6 @@ async def test_without_pre_vote_a_campaign_waits_for_the_election_timeout(
     assert not case.core.campaigns
 
 
-@pytest.mark.long(ci_cases=7)
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("members", [3, 5])
 async def test_a_killed_leader_is_replaced_before_an_election_timeout(
@@ -163,7 +161,6 @@ async def test_a_follower_that_wrongly_presumes_the_leader_dead_does_not_depose_
         assert leader.parts.leadership.term == follower.parts.leadership.term == term
 
 
-@pytest.mark.slow
 async def test_refused_connections_make_a_follower_presume_a_live_leader_dead_at_most_once_per_term(
     autojump_clock: MockClock,
 ) -> None:
@@ -214,7 +211,6 @@ async def test_repeated_reports_of_a_dead_leader_do_not_restart_a_campaign(
     assert min(b - a for a, b in pairwise(campaigns)) >= JITTER_HEARTBEATS[0] * HEARTBEAT_SECONDS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_an_election_completes_on_slow_disks(autojump_clock: MockClock, seed: int) -> None:
     async with MemoryCluster(3, seed=seed, disk_seconds=0.15) as cluster:
@@ -224,7 +220,6 @@ async def test_an_election_completes_on_slow_disks(autojump_clock: MockClock, se
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
-@pytest.mark.slow
 async def test_five_members_fail_over_quickly_when_the_leader_and_a_follower_die(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster:
         old = await cluster.wait_leader()
@@ -235,7 +230,6 @@ async def test_five_members_fail_over_quickly_when_the_leader_and_a_follower_die
         assert trio.current_time() - begin < ELECTION_SECONDS
 
 
-@pytest.mark.slow
 async def test_a_learner_does_not_campaign_when_the_leader_dies(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         learner = await cluster.add_member(is_learner=True)
@@ -253,7 +247,6 @@ async def test_a_learner_does_not_campaign_when_the_leader_dies(autojump_clock: 
         assert learner.parts.leadership.state is StateType.FOLLOWER
 
 
-@pytest.mark.slow
 async def test_failover_stays_fast_across_repeated_leader_failures(
     autojump_clock: MockClock,
 ) -> None:
@@ -269,7 +262,6 @@ async def test_failover_stays_fast_across_repeated_leader_failures(
             await cluster.wait_converged()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("down_seconds", [0.0, 0.05, 0.15])
 async def test_a_quick_leader_restart_does_not_delay_the_election(
     autojump_clock: MockClock, down_seconds: float
@@ -284,7 +276,6 @@ async def test_a_quick_leader_restart_does_not_delay_the_election(
         assert trio.current_time() - begin < 2.5 * ELECTION_SECONDS
 
 
-@pytest.mark.slow
 async def test_a_lease_does_not_expire_early_after_a_fast_failover(autojump_clock: MockClock) -> None:
     """Lease safety must not depend on an election timeout passing between two leaders."""
     async with MemoryCluster(3) as cluster:
@@ -304,7 +295,6 @@ async def test_a_lease_does_not_expire_early_after_a_fast_failover(autojump_cloc
         assert trio.current_time() - kept_at < 4 + 3 * ELECTION_SECONDS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("heartbeat_ms", [100, 1000])
 async def test_a_member_with_a_longer_election_timeout_does_not_take_over(
     autojump_clock: MockClock, heartbeat_ms: int

@@ -18,7 +18,6 @@ async def put_small_values(member):
         await trio.sleep(0.02)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("posting", ["follower", "leader"])
 async def test_small_writes_do_not_starve_a_large_one(autojump_clock, posting):
     async with MemoryCluster(2) as cluster, trio.open_nursery() as nursery:

@@ -2,14 +2,12 @@
 
 import weakref
 
-import pytest
 import trio
 
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.util import gc_tuning as garbage
 
 
-@pytest.mark.slow
 async def test_a_follower_frees_its_former_index_without_the_garbage_collector(autojump_clock):
     async with MemoryCluster(3, snapshot_count=5, snapshot_catchup_entries=2) as cluster:
         leader = await cluster.wait_leader()

@@ -61,9 +61,6 @@ async def transfer(cluster, leader):
     await leader.client.call(m.MoveLeaderRequest(targetID=cluster.others(leader)[0].id))
 
 
-@pytest.mark.long(ci_cases=2)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(
     ("fault", "seconds_max"), [(kill, 1.0), (freeze, 3.0), (isolate, 3.0), (stop, 0.25), (transfer, 0.25)]
@@ -94,7 +91,6 @@ async def test_requests_to_followers_succeed_while_the_leader_is_replaced(autoju
         assert {key: await version_of(follower, key) for key in acknowledged} == acknowledged
 
 
-@pytest.mark.slow
 async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(autojump_clock):
     async with settled_cluster() as (cluster, leader, follower):
         async with trio.open_nursery() as nursery:
@@ -107,7 +103,6 @@ async def test_a_deposed_leader_forwards_the_writes_that_it_could_not_commit(aut
         assert await version_of(follower, "key") == 1
 
 
-@pytest.mark.slow
 async def test_a_lost_write_is_repeated_as_soon_as_a_new_term_begins(autojump_clock, monkeypatch):
     """A probe would also prove that the write is lost, but about a second later."""
     async with settled_cluster() as (cluster, leader, successor):
@@ -121,7 +116,6 @@ async def test_a_lost_write_is_repeated_as_soon_as_a_new_term_begins(autojump_cl
         assert (len(withheld), cluster.leader(), await version_of(follower, "key")) == (1, successor, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_later_write", [False, True])
 async def test_a_delayed_forwarded_proposal_is_resent_and_applied_only_once(
     autojump_clock, monkeypatch, has_later_write
@@ -140,7 +134,6 @@ async def test_a_delayed_forwarded_proposal_is_resent_and_applied_only_once(
         assert (await version_of(follower, "key"), leader.parts.leadership.term) == (1, term)
 
 
-@pytest.mark.slow
 async def test_a_duplicate_forwarded_proposal_is_applied_once(autojump_clock, monkeypatch):
     async with settled_cluster() as (_, leader, follower), trio.open_nursery() as nursery:
         withheld = intercept_forwards(monkeypatch, leader, 1)
@@ -151,7 +144,6 @@ async def test_a_duplicate_forwarded_proposal_is_applied_once(autojump_clock, mo
         assert await version_of(follower, "key") == 1
 
 
-@pytest.mark.slow
 async def test_a_reelected_leader_drops_a_proposal_forwarded_in_an_earlier_term(autojump_clock, monkeypatch):
     async with settled_cluster() as (cluster, leader, follower):
         withheld = intercept_forwards(monkeypatch, leader, 1)
@@ -165,7 +157,6 @@ async def test_a_reelected_leader_drops_a_proposal_forwarded_in_an_earlier_term(
         assert await version_of(follower, "key") == 1
 
 
-@pytest.mark.slow
 async def test_a_follower_that_restarts_with_its_clock_set_back_can_still_forward_writes(autojump_clock):
     async with settled_cluster() as (_, _, follower):
         await follower.client.put("key", "value")
@@ -177,7 +168,6 @@ async def test_a_follower_that_restarts_with_its_clock_set_back_can_still_forwar
         assert await version_of(follower, "key") == 2
 
 
-@pytest.mark.slow
 async def test_a_pending_write_is_not_reproposed_if_a_received_snapshot_may_already_contain_it(autojump_clock):
     async def write():
         with pytest.raises(EtcdError, match="request timed out"):
@@ -197,7 +187,6 @@ async def test_a_pending_write_is_not_reproposed_if_a_received_snapshot_may_alre
         assert await version_of(follower, "key") == 1
 
 
-@pytest.mark.slow
 async def test_a_pending_login_is_reproposed_even_if_a_received_snapshot_may_already_contain_it(
     autojump_clock, monkeypatch
 ):
@@ -220,7 +209,6 @@ async def test_a_pending_login_is_reproposed_even_if_a_received_snapshot_may_alr
         assert follower.parts.tokens.find(tokens[0], 0).username == "root"
 
 
-@pytest.mark.slow
 async def test_a_membership_change_resumes_as_soon_as_there_is_a_new_leader(autojump_clock, monkeypatch):
     async with settled_cluster() as (cluster, leader, follower):
         intercept_forwards(monkeypatch, leader, 1)

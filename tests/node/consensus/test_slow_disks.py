@@ -27,11 +27,8 @@ async def grant(member, ttl):
     return await member.services.lease.lease_grant(m.LeaseGrantRequest(TTL=ttl), ANYONE)
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("slow", ["all", "leader", "follower"])
 @pytest.mark.parametrize("fsync_seconds", [0.001, 0.003, 0.01, 0.1])
-@pytest.mark.long(when=lambda fsync_seconds: fsync_seconds < 0.01)
 async def test_steady_writes_do_not_starve_other_requests(autojump_clock, fsync_seconds, slow):
     latency_max = 8 * fsync_seconds + 0.02
 
@@ -69,7 +66,6 @@ async def test_steady_writes_do_not_starve_other_requests(autojump_clock, fsync_
         assert leader.is_leader
 
 
-@pytest.mark.slow
 async def test_a_follower_with_a_stalled_disk_renews_leases_while_its_puts_and_gets_time_out(autojump_clock):
     async def times_out(call):
         with trio.fail_after(follower.config.request_timeout_seconds + 0.2), pytest.raises(ApiError):
@@ -97,7 +93,6 @@ async def test_a_follower_with_a_stalled_disk_renews_leases_while_its_puts_and_g
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_leader_with_a_stalled_disk_transfers_leadership(autojump_clock):
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -119,7 +114,6 @@ async def test_a_leader_with_a_stalled_disk_transfers_leadership(autojump_clock)
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_stall_of_every_disk_causes_no_election(autojump_clock, size):
     async with MemoryCluster(size) as cluster:
@@ -138,7 +132,6 @@ async def test_a_stall_of_every_disk_causes_no_election(autojump_clock, size):
         assert (await put(leader)).header.raft_term == term
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("removed", ["leader", "follower"])
 async def test_an_acknowledged_membership_change_survives_a_power_loss(autojump_clock, removed):
     async with MemoryCluster(2) as cluster:
@@ -155,7 +148,6 @@ async def test_an_acknowledged_membership_change_survives_a_power_loss(autojump_
         await put(survivor)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "fsync_seconds"), [(1, 2.5), (3, 1.1)])
 async def test_a_candidate_does_not_time_out_during_its_own_fsync(autojump_clock, size, fsync_seconds):
     async with MemoryCluster(size, disk_seconds=fsync_seconds, start=False) as cluster:

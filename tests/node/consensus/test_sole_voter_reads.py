@@ -1,6 +1,5 @@
 """A sole voter reads without ReadIndex only if no other member can have seen a newer write."""
 
-import pytest
 import trio
 
 from trioetcd.api import messages as m
@@ -23,7 +22,6 @@ async def start_learner_and_stall_database(cluster, monkeypatch):
     return voter, learner
 
 
-@pytest.mark.slow
 async def test_a_sole_voter_serves_no_stale_read_while_it_lags_in_applying_a_learner_promotion(
     autojump_clock, monkeypatch
 ):
@@ -36,7 +34,6 @@ async def test_a_sole_voter_serves_no_stale_read_while_it_lags_in_applying_a_lea
         assert await voter.client.get_value("key") == b"new"
 
 
-@pytest.mark.slow
 async def test_a_sole_voter_never_reads_an_older_value_than_a_learner_has_returned(autojump_clock, monkeypatch):
     async with MemoryCluster(1) as cluster, trio.open_nursery() as nursery:
         voter, learner = await start_learner_and_stall_database(cluster, monkeypatch)
@@ -47,7 +44,6 @@ async def test_a_sole_voter_never_reads_an_older_value_than_a_learner_has_return
         assert await voter.client.get_value("key") == b"new"
 
 
-@pytest.mark.slow
 async def test_a_single_member_first_applies_the_entries_that_a_removed_learner_may_have_seen(
     autojump_clock, monkeypatch
 ):

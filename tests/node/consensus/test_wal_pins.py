@@ -16,8 +16,6 @@ from trioetcd.storage.wal.segment import present_segments
 from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
-pytestmark = pytest.mark.slow
-
 VALUE_BYTES = 100_000
 SEGMENT_BYTES = 500_000
 LOG_BYTES = 900_000
@@ -102,7 +100,6 @@ async def test_the_follower_gains_on_a_writer_although_a_read_is_as_slow_as_a_wr
         assert await transfer.finish() == 1
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("event", ["dies during the transfer", "dies after it", "is removed", "has a new leader"])
 async def test_segments_are_released_without_another_write_when_the_follower(autojump_clock, monkeypatch, event):
     async with slow_transfer(monkeypatch) as transfer:
@@ -156,7 +153,6 @@ async def test_too_many_writes_need_a_second_snapshot(autojump_clock, monkeypatc
         assert not transfer.blames_the_disk()
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("then", ["nothing", "space is freed", "too many writes"])
 async def test_segments_are_released_within_seconds_when_the_disk_fills(autojump_clock, monkeypatch, then):
     """The log blames the disk only if more space would have avoided the second snapshot."""

@@ -27,7 +27,6 @@ BLOCKING = {
 }
 
 
-@pytest.mark.slow
 async def test_all_blocking_storage_calls_run_in_threads(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -71,7 +70,6 @@ async def test_all_blocking_storage_calls_run_in_threads(
         assert calls == {(name, True) for names in (*BLOCKING.values(), ["purge"]) for name in names}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("during_large_deletion", [False, True])
 async def test_a_full_write_buffer_pauses_the_applier_while_serializable_reads_continue(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, during_large_deletion: bool
@@ -96,7 +94,6 @@ async def test_a_full_write_buffer_pauses_the_applier_while_serializable_reads_c
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_small_deletions_behind_a_large_one_pause_the_applier_too(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,7 +117,6 @@ async def test_small_deletions_behind_a_large_one_pause_the_applier_too(
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("waits_for", ["one part", "the whole deletion"])
 async def test_a_pause_behind_a_large_deletion_costs_no_leader_and_no_lease(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, waits_for: str
@@ -147,7 +143,6 @@ async def test_a_pause_behind_a_large_deletion_costs_no_leader_and_no_lease(
         assert (await leader.client.put("last")).header.raft_term == term
 
 
-@pytest.mark.slow
 async def test_reads_are_served_at_every_step_of_installing_a_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind() as (cluster, behind):
         last = (await cluster.wait_leader()).parts.applier.applied_index

@@ -27,8 +27,6 @@ async def found(*members):
     await start_together(*members)
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(("is_restored", "keeps_running"), [(False, False), (False, True), (True, False)])
 async def test_a_retired_machine_does_not_stop_a_cluster_that_reuses_the_others(
     autojump_clock, tmp_path, is_restored, keeps_running
@@ -56,7 +54,6 @@ async def test_a_retired_machine_does_not_stop_a_cluster_that_reuses_the_others(
         await write(fresh)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("witness_has_token", [False, True])
 async def test_a_token_that_the_whole_cluster_was_given_does_not_excuse_empty_founders(
     autojump_clock, witness_has_token
@@ -75,7 +72,6 @@ async def test_a_token_that_the_whole_cluster_was_given_does_not_excuse_empty_fo
         assert [LOST in str(failure_of(one)) for one in empty] == [witness_has_token] * 2
 
 
-@pytest.mark.slow
 async def test_empty_founders_meet_a_member_that_knows_them_by_other_urls(autojump_clock):
     async with MemoryCluster(3, start=False) as cluster:
         intact, *empty = cluster.members
@@ -94,7 +90,6 @@ async def test_empty_founders_meet_a_member_that_knows_them_by_other_urls(autoju
         assert [LOST in str(failure_of(one)) for one in empty] == [True] * 2
 
 
-@pytest.mark.slow
 async def test_a_starting_member_meets_a_peer_whose_first_url_is_down(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor, former, _ = cluster.members

@@ -30,7 +30,6 @@ async def copied(logs):
         yield production, moved, staging.members[production.members.index(moved)]
 
 
-@pytest.mark.slow
 async def test_a_cluster_that_has_moved_on_since_the_copy_refuses_it_and_reports_it(autojump_clock):
     logs = Logs()
     async with copied(logs) as (production, moved, stranger):
@@ -46,7 +45,6 @@ async def test_a_cluster_that_has_moved_on_since_the_copy_refuses_it_and_reports
         await assert_is_voter(production, moved)
 
 
-@pytest.mark.slow
 async def test_a_cluster_without_an_entry_since_the_copy_looks_rolled_back_until_its_marks_are_removed(autojump_clock):
     """This is a documented way to stop a cluster. Its members see exactly what the member in the next test sees."""
     async with copied(Logs()) as (production, moved, stranger):
@@ -61,7 +59,6 @@ async def test_a_cluster_without_an_entry_since_the_copy_looks_rolled_back_until
         await assert_is_voter(production, moved)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("direction", ["to it", "from it"])
 async def test_a_rolled_back_member_stops_although_it_cannot_meet_its_witnesses(autojump_clock, direction):
     async with MemoryCluster(3) as cluster:

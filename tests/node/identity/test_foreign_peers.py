@@ -27,7 +27,6 @@ async def found_apart(cluster, member):
     cluster.heal()
 
 
-@pytest.mark.slow
 async def test_a_split_raises_the_gauge_at_once_and_an_error_after_ten_seconds(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -48,7 +47,6 @@ async def test_a_split_raises_the_gauge_at_once_and_an_error_after_ten_seconds(a
         assert not await errors_of(*others)
 
 
-@pytest.mark.slow
 async def test_the_error_ends_with_the_other_cluster_and_the_gauge_outlasts_a_short_gap(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -63,7 +61,6 @@ async def test_the_error_ends_with_the_other_cluster_and_the_gauge_outlasts_a_sh
         assert foreign_peers(leader) == 0
 
 
-@pytest.mark.slow
 async def test_a_member_without_a_quorum_raises_only_the_gauge(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -74,7 +71,6 @@ async def test_a_member_without_a_quorum_raises_only_the_gauge(autojump_clock):
         assert (foreign_peers(witness), await errors_of(witness)) == (1, ["etcdserver: no leader"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("keeps_streams", [False, True])
 async def test_a_stale_name_raises_only_the_gauge_of_the_dialers(autojump_clock, keeps_streams):
     """Streams outlast a change of the name, and then no connection is ever refused."""
@@ -90,7 +86,6 @@ async def test_a_stale_name_raises_only_the_gauge_of_the_dialers(autojump_clock,
             assert not await errors_of(*dialers, *other.members)
 
 
-@pytest.mark.slow
 async def test_a_second_peer_url_is_checked_although_the_first_works(autojump_clock):
     async with MemoryCluster(3, seed=1) as cluster, MemoryCluster(1, seed=2) as other:
         member, leader = await follower_of(cluster)
@@ -101,7 +96,6 @@ async def test_a_second_peer_url_is_checked_although_the_first_works(autojump_cl
             assert foreign_peers(leader) == 1
 
 
-@pytest.mark.slow
 async def test_a_rolling_restore_causes_no_error_about_a_split(autojump_clock, tmp_path):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)

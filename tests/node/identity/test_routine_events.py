@@ -3,10 +3,8 @@
 The events are restarts, power failures, stale names that lead to a twin cluster, upgrades and rollbacks, and adding,
 removing, moving and replacing members. Addresses are reused, and one member may be down through several events.
 
-Run more seeds with `python -m tests routine-events`.
 """
 
-import sys
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import replace
@@ -19,7 +17,6 @@ import trio
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import at_address, failure_of
 from tests.harness.releases import PREVIOUS
-from tests.harness.seeds import run_seeds
 from tests.node.identity.twins import add, is_marked, remove, stale_name, start_together, watching_status
 from tests.node.remedies import peer_url
 from tests.starts.clients import keys_of
@@ -190,12 +187,6 @@ def run_seed(seed):
         return simulate(lambda: _run(seed, releases), seed=seed)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed == 0)
 @pytest.mark.parametrize("seed", range(2))
 def test_routine_events_mark_no_member(seed):
     assert run_seed(seed).total() == STEPS
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

@@ -1,12 +1,5 @@
-"""One stale name leads from one cluster to another for a while. Neither may be harmed (rule 5), or report an error.
+"""One stale name leads from one cluster to another for a while. Neither may be harmed (rule 5), or report an error."""
 
-CI runs a slice of the cases. `python -m tests stale-names` runs all of them, and `--mixed` runs them with the first
-member of each cluster on the previous release.
-"""
-# ruff: noqa: T201
-
-import argparse
-import sys
 from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -18,7 +11,6 @@ import trio
 from tests.harness.earlier_members import running_releases
 from tests.harness.mistakes import copy_disk, failure_of, restore_member, save_snapshot, set_disk
 from tests.harness.releases import PREVIOUS
-from tests.harness.samples import add_sample_options, sampled
 from tests.node.identity.twins import add, configure, is_marked, remove, stale_name, start_together, watching_status
 from tests.node.remedies import peer_url
 from tests.starts.clients import keys_of
@@ -151,9 +143,6 @@ def run_case(case, release=None, *, is_mixed=False):
         return simulate(lambda: _run(case, Path(scratch)), seed=0)
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda case: case.kind not in {"twin", "twin of one"} or case.moment == "boot")
 @pytest.mark.parametrize(
     "case", dict.fromkeys([STAGING, IDLE_PRODUCTION, OWN_NAME, UNAPPLIED_ORIGIN, *CASES[::11]]), ids=str
 )
@@ -161,21 +150,21 @@ def test_a_stale_name_harms_neither_cluster(case):
     assert run_case(case) == []
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda case: case.moment == "boot")
+@pytest.mark.parametrize("is_mixed", [False, True])
+def test_a_drawn_stale_name_harms_neither_cluster(drawn_seed, is_mixed):
+    assert run_case(case := CASES[drawn_seed % len(CASES)], is_mixed=is_mixed) == [], case
+
+
 @pytest.mark.parametrize("case", [STAGING, OWN_NAME], ids=str)
 def test_a_stale_name_harms_neither_cluster_during_an_upgrade(case):
     assert run_case(case, is_mixed=True) == []
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda case: case.moment == "boot")
 @pytest.mark.parametrize("case", [STAGING, IDLE_PRODUCTION, OWN_NAME], ids=str)
 def test_the_check_finds_the_faults_of_the_previous_release(case):
     assert "has stopped" in run_case(case, "0.6.0")[0]
 
 
-@pytest.mark.slow
 async def test_a_member_that_never_had_a_leader_exits_at_its_namesake_and_starts_once_its_name_is_right(autojump_clock):
     async with MemoryCluster(3, seed=1) as first, MemoryCluster(3, seed=2, start=False) as second:
         member = second.members[0]
@@ -184,23 +173,3 @@ async def test_a_member_that_never_had_a_leader_exits_at_its_namesake_and_starts
         assert "is already running at" in str(failure_of(member))
         await start_together(second.members)
         assert [await harm_to(one, set()) for one in (first, second)] == [None, None]
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--mixed", action="store_true", help=f"run one member of each cluster on {PREVIOUS}")
-    parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth case")
-    add_sample_options(parser)
-    arguments = parser.parse_args()
-    count = failures = 0
-    for case in sampled(CASES[:: arguments.every], arguments):
-        count += 1
-        if harm := run_case(case, is_mixed=arguments.mixed):
-            failures += 1
-            print(f"FAILED {case}: {harm}", flush=True)
-    print(f"{count - failures} of {count} cases harmed neither cluster")
-    return int(bool(failures))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

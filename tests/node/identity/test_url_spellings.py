@@ -43,7 +43,6 @@ async def leave_vacancy(cluster, member, registered):
     return leader
 
 
-@pytest.mark.slow
 async def test_a_force_with_capitals_in_the_url_stops_the_former_members(autojump_clock):
     async with MemoryCluster(3) as cluster:
         with name_server(cluster, ADDRESSES):
@@ -56,7 +55,6 @@ async def test_a_force_with_capitals_in_the_url_stops_the_former_members(autojum
             assert [await is_serving(one) for one in cluster.members] == [True, False, False]
 
 
-@pytest.mark.slow
 async def test_a_force_with_capitals_in_the_url_is_refused_beside_a_quorum(autojump_clock):
     async with MemoryCluster(3) as cluster:
         with name_server(cluster, ADDRESSES):
@@ -67,7 +65,6 @@ async def test_a_force_with_capitals_in_the_url_is_refused_beside_a_quorum(autoj
             assert "would create a second cluster" in str(failure_of(member))
 
 
-@pytest.mark.slow
 async def test_a_force_without_a_peer_url_in_the_flags_asks_the_member_at_the_default_one(autojump_clock):
     async with MemoryCluster(2) as cluster:
         with name_server(cluster, {"127.0.0.1": "10.0.0.1"}):
@@ -81,7 +78,6 @@ async def test_a_force_without_a_peer_url_in_the_flags_asks_the_member_at_the_de
             assert "would create a second cluster" in str(failure_of(second))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_interrupted", [False, True])
 @pytest.mark.parametrize("registered", [CAPITALS, ADDRESS])
 async def test_a_member_replaces_itself_however_it_was_registered(autojump_clock, registered, is_interrupted):
@@ -98,7 +94,6 @@ async def test_a_member_replaces_itself_however_it_was_registered(autojump_clock
             assert member.parts.machine.members.get(member.id).peer_urls == (registered,)
 
 
-@pytest.mark.slow
 async def test_a_member_that_is_added_in_another_spelling_ends_the_vacancy(autojump_clock):
     async with MemoryCluster(3, auto_replace=True) as cluster:
         with name_server(cluster, ADDRESSES):
@@ -120,7 +115,6 @@ async def test_applying_a_membership_change_still_compares_text(autojump_clock):
         assert len(added.members) == 2
 
 
-@pytest.mark.slow
 async def test_a_stale_name_does_not_let_a_member_replace_another(autojump_clock):
     """The empty member has the former address of a member that is down, whose name therefore leads to it."""
     addresses = {"node0": "10.0.0.1", "node1": "10.0.0.2"}

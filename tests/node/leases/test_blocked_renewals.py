@@ -62,7 +62,6 @@ async def keep_short_alive(stream, rounds, beside=()):
         assert [(one.ID, one.TTL) for one in await drain(stream, 0.5)] == [(SHORT, 2)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_short_lease_survives_a_stall_of_all_disks_beside_a_checkpointed_one(autojump_clock, route):
     async with checkpointed(route) as (cluster, client):
@@ -75,8 +74,6 @@ async def test_a_short_lease_survives_a_stall_of_all_disks_beside_a_checkpointed
             assert [(one.ID, one.TTL) for one in await drain(stream)] == [(LONG, 60)] * 25
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_short_lease_survives_beside_one_that_waits_for_its_revocation(autojump_clock, monkeypatch, route):
     monkeypatch.setattr(expiry, "_REVOCATIONS_PER_POLL", 1)  # so that 30 leases stand for 15,000
@@ -96,7 +93,6 @@ async def test_a_short_lease_survives_beside_one_that_waits_for_its_revocation(a
         assert Counter(responses) == {(SHORT, 2): 40, (last, 0): 1}
 
 
-@pytest.mark.slow
 async def test_a_followers_batch_does_not_wait_for_the_disks_of_other_clients(autojump_clock):
     async def wait(lease):
         async with stream_for(client, lease) as stream:
@@ -115,7 +111,6 @@ async def test_a_followers_batch_does_not_wait_for_the_disks_of_other_clients(au
         release(cluster)
 
 
-@pytest.mark.slow
 async def test_two_streams_renew_a_lease_through_the_proxy_beside_a_blocked_one(autojump_clock):
     async with checkpointed("proxy") as (cluster, client):
         stall(cluster)
@@ -128,7 +123,6 @@ async def test_two_streams_renew_a_lease_through_the_proxy_beside_a_blocked_one(
                 await keep_short_alive(second, 8)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("request_", [m.LeaseKeepAliveRequest, m.LeaseTimeToLiveRequest])
 @pytest.mark.parametrize("lease", [SHORT, LONG])
 async def test_a_call_does_not_wait_for_the_stalled_disk_of_a_former_leader(autojump_clock, request_, lease):
@@ -139,8 +133,6 @@ async def test_a_call_does_not_wait_for_the_stalled_disk_of_a_former_leader(auto
             assert (await client.call(request_(ID=lease))).TTL > 0
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("is_unary", [False, True])
 async def test_a_call_with_only_blocked_renewals_times_out(autojump_clock, route, is_unary):
@@ -158,7 +150,6 @@ async def test_a_call_with_only_blocked_renewals_times_out(autojump_clock, route
         assert trio.current_time() - began_at > 6.9
 
 
-@pytest.mark.slow
 async def test_a_timeout_at_the_member_does_not_end_a_proxied_stream_with_other_leases(autojump_clock):
     async with checkpointed("proxy") as (cluster, client):
         stall(cluster)
@@ -168,7 +159,6 @@ async def test_a_timeout_at_the_member_does_not_end_a_proxied_stream_with_other_
             assert [(one.ID, one.TTL) for one in await drain(stream)] == [(LONG, 60)]
 
 
-@pytest.mark.slow
 async def test_repeats_beyond_the_limit_share_a_response_and_stop_no_other_lease(autojump_clock, monkeypatch):
     monkeypatch.setattr(keep_alive_call, "_REPEATS_MAX", 5)
     monkeypatch.setattr(keep_alive_call, "_REQUESTS_AHEAD_MAX", 5)
@@ -181,7 +171,6 @@ async def test_repeats_beyond_the_limit_share_a_response_and_stop_no_other_lease
             assert Counter(one.ID for one in await drain(stream)) == {LONG: 1 + 5, 3: 1 + 1}
 
 
-@pytest.mark.slow
 async def test_a_stream_with_too_many_blocked_leases_is_not_read(autojump_clock, monkeypatch):
     monkeypatch.setattr(keep_alive_call, "_REQUESTS_AHEAD_MAX", 2)
     async with checkpointed("leader", leases := range(10, 20)) as (cluster, client):
@@ -196,7 +185,6 @@ async def test_a_stream_with_too_many_blocked_leases_is_not_read(autojump_clock,
             assert sorted(one.ID for one in await drain(stream)) == [*leases]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_lease_survives_a_stall_that_keeps_the_leader_from_applying_a_committed_write(autojump_clock, route):
     """The leader's disk stalls a moment before the others, and so before they could elect a successor."""
@@ -213,7 +201,6 @@ async def test_a_lease_survives_a_stall_that_keeps_the_leader_from_applying_a_co
             await trio.sleep(0.5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("write", "ttl"), [(m.LeaseRevokeRequest(ID=SHORT), 0), (m.LeaseGrantRequest(ID=3, TTL=60), 60)]
 )
@@ -228,7 +215,6 @@ async def test_a_leader_that_cannot_apply_does_not_answer_from_a_stale_lease(aut
             assert ttl == (await stream.receive()).TTL
 
 
-@pytest.mark.slow
 async def test_a_leader_that_cannot_apply_renews_nothing_once_it_is_cut_off(autojump_clock):
     """It still believes that it leads, while the others may elect a successor."""
     async with checkpointed("leader") as (cluster, client), stream_for(client, SHORT) as stream:
@@ -243,7 +229,6 @@ async def test_a_leader_that_cannot_apply_renews_nothing_once_it_is_cut_off(auto
         assert leader.is_leader
 
 
-@pytest.mark.slow
 async def test_a_leader_that_cannot_apply_its_retirement_renews_nothing(autojump_clock):
     fence = partial(m.AlarmRequest, m.AlarmAction.ACTIVATE, alarm=m.AlarmType.CORRUPT)
     async with checkpointed("leader") as (cluster, client):

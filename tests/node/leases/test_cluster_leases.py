@@ -62,7 +62,6 @@ async def message_of(call: Callable[[], Awaitable[object]]) -> str:
     return caught.value.message
 
 
-@pytest.mark.slow
 async def test_a_lease_can_be_renewed_through_any_member_and_expires_on_time(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -89,7 +88,6 @@ async def test_a_lease_can_be_renewed_through_any_member_and_expires_on_time(aut
         assert leader.parts.lessor.status().expired == 1
 
 
-@pytest.mark.slow
 async def test_a_leader_change_resets_the_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -104,7 +102,6 @@ async def test_a_leader_change_resets_the_ttl(autojump_clock: MockClock) -> None
         assert 10 <= since < 10 + ELECTION_SECONDS + SLACK_SECONDS
 
 
-@pytest.mark.slow
 async def test_checkpointed_leases_expire_despite_leader_changes(autojump_clock: MockClock) -> None:
     """Without checkpoints, the first lease would never expire, because each leader would reset its TTL."""
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
@@ -127,7 +124,6 @@ async def test_checkpointed_leases_expire_despite_leader_changes(autojump_clock:
         assert not is_gone_somewhere(cluster, 8)
 
 
-@pytest.mark.slow
 async def test_a_keep_alive_clears_the_checkpointed_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, lease_checkpoint_interval_seconds=5.0) as cluster:
         leader = await cluster.wait_leader()
@@ -170,7 +166,6 @@ async def test_a_busy_clients_keep_alive_does_not_overtake_the_checkpoint_that_i
         assert not is_gone(cluster, 7)
 
 
-@pytest.mark.slow
 async def test_a_leader_with_a_stalled_disk_does_not_expire_a_lease_renewed_by_its_successor(
     autojump_clock: MockClock,
 ) -> None:
@@ -216,7 +211,6 @@ async def test_lease_expiries_and_checkpoints_from_an_earlier_term_are_rejected(
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_an_isolated_leader_renews_no_lease(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -233,7 +227,6 @@ async def test_an_isolated_leader_renews_no_lease(autojump_clock: MockClock) -> 
         assert await keep_alive(old, 7) == 60
 
 
-@pytest.mark.slow
 async def test_a_keep_alive_waits_for_the_next_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         old = await cluster.wait_leader()
@@ -244,7 +237,6 @@ async def test_a_keep_alive_waits_for_the_next_leader(autojump_clock: MockClock)
         assert await keep_alive(asked, 7) == 60  # the old leader does not respond, but the next one does
 
 
-@pytest.mark.slow
 async def test_lease_expiry_is_suspended_while_the_cluster_has_no_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -275,7 +267,6 @@ async def test_an_expired_lease_cannot_be_renewed(autojump_clock: MockClock) -> 
         assert 7 not in leader.parts.machine.leases
 
 
-@pytest.mark.slow
 async def test_mass_lease_expiry_is_rate_limited_and_does_not_block_puts(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         (leader,) = cluster.members

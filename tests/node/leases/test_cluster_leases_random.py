@@ -191,8 +191,6 @@ def check_ends(events: Sequence[m.Event]) -> None:
     assert not ends
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 5)
-@pytest.mark.parametrize("seed", [0, 5, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (8, 11))])
+@pytest.mark.parametrize("seed", [0, 5, 8, 11])
 def test_lease_guarantees_hold_under_random_faults(seed: int) -> None:
     simulate(run_tenants, seed, (None, 1.0)[seed % 2], seed=seed)

@@ -46,7 +46,6 @@ async def test_a_pause_during_a_stall_is_deducted_once(autojump_clock):
     assert clock.now() - started == pytest.approx(0.6)
 
 
-@pytest.mark.slow
 async def test_a_new_leader_starts_the_timers_only_once_it_has_applied_its_log(autojump_clock, monkeypatch):
     async with MemoryCluster(3) as cluster:
         former = await cluster.wait_leader()

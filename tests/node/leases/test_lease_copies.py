@@ -76,7 +76,6 @@ async def test_a_saved_snapshot_has_no_checkpoints(autojump_clock: MockClock, tm
         assert leases_in(await save_snapshot(cluster.client, tmp_path / "saved")) == [StoredLease(LEASE, TTL)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["etcd", "legacy"])
 def test_a_snapshot_loses_its_checkpoints_in_a_restore_or_export(request, tmp_path: Path, kind: str) -> None:
     if kind == "etcd":  # the other case also runs without the git history, as it must for a planted bug
@@ -100,7 +99,6 @@ def test_a_snapshot_loses_its_checkpoints_in_a_restore_or_export(request, tmp_pa
     assert leases_in(tmp_path / "exported") == [StoredLease(LEASE, TTL)]
 
 
-@pytest.mark.slow
 async def test_a_directory_loses_its_checkpoints_in_an_export_or_salvage(tmp_path: Path) -> None:
     directory = tmp_path / "member"
     async with embed(directory) as client:
@@ -122,7 +120,6 @@ async def test_exported_keys_have_the_granted_ttl(autojump_clock: MockClock) -> 
     assert json.loads(lines[0]) == {"lease": f"{LEASE:016x}", "ttl": TTL}
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("saving_checkpoints")
 async def test_a_continuous_backup_restores_the_granted_ttls(autojump_clock: MockClock, pair: Pair) -> None:
     backups = Backups(pair)
@@ -133,7 +130,6 @@ async def test_a_continuous_backup_restores_the_granted_ttls(autojump_clock: Moc
     assert leases_in(backups.output) == [StoredLease(LEASE, TTL), StoredLease(LEASE + 1, TTL)]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("saving_checkpoints")
 @pytest.mark.parametrize("route", ["snapshot", "replication", "resync", "demotion"])
 async def test_a_promoted_standby_gives_the_full_ttl(autojump_clock: MockClock, pair: Pair, route: str) -> None:
@@ -155,7 +151,6 @@ async def test_a_promoted_standby_gives_the_full_ttl(autojump_clock: MockClock, 
     await assert_has_full_ttl(pair.standby)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["stop", "kill"])  # the checkpoints are in the database, or only in the WAL
 async def test_a_forced_member_that_missed_a_renewal_gives_the_full_ttl(autojump_clock, monkeypatch, ending) -> None:
     monkeypatch.setattr(stale_checkpoints, "_PER_ENTRY", 2)

@@ -48,7 +48,6 @@ async def round_trips_of_lookups(cluster, member, count, granted):
         return round((trio.current_time() - started) / RTT_SECONDS, 1)
 
 
-@pytest.mark.slow
 async def test_400_concurrent_lookups_take_few_round_trips_and_connections(autojump_clock):
     async with distant_cluster(3, RTT_SECONDS) as cluster:
         leader, granted = await cluster.wait_leader(), range(1, 400, 2)
@@ -58,7 +57,6 @@ async def test_400_concurrent_lookups_take_few_round_trips_and_connections(autoj
         assert cluster.network.dials - dials < 20
 
 
-@pytest.mark.slow
 async def test_a_backup_from_a_follower_keeps_up_with_160_new_leases_per_second(autojump_clock, tmp_path):
     async with distant_cluster(3, 0.07) as cluster, background() as tasks:
         leader = await cluster.wait_leader()
@@ -90,7 +88,6 @@ async def test_a_batch_omits_only_the_leases_whose_keys_would_delay_it(autojump_
         assert [one and one.keys for one in responses] == [None, keys[2], None, keys[4], [], [], [], []]
 
 
-@pytest.mark.slow
 async def test_an_isolated_leader_refuses_a_batch(autojump_clock):
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()

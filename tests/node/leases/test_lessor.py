@@ -279,7 +279,6 @@ def test_no_remaining_ttl_is_recorded_when_checkpoints_are_disabled(world: World
     assert world.record() == []
 
 
-@pytest.mark.slow
 def test_revoked_leases_leave_no_state_behind(world: World) -> None:
     for number in range(1, 20_001):
         world.grant(number, 9_000_000_000)
@@ -289,7 +288,6 @@ def test_revoked_leases_leave_no_state_behind(world: World) -> None:
     assert (status.granted, status.revoked, status.leases, status.expired) == (20_000, 20_000, 0, 0)
 
 
-@pytest.mark.slow
 def test_revoked_leases_leave_no_state_behind_a_lease_that_expires_earlier(world: World) -> None:
     world.grant(1, 3600)
     for number in range(2, 5000):

@@ -36,7 +36,6 @@ async def remaining(cluster: MemoryCluster) -> int:
     return (await leader.services.lease.lease_time_to_live(m.LeaseTimeToLiveRequest(ID=7), ANYONE)).TTL
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ttl", [pytest.param(400, id="checkpoint"), pytest.param(5, id="expiry")])
 @pytest.mark.parametrize("route", ["leader", "follower", "queue"])
 async def test_a_lease_is_unaffected_by_an_earlier_one_with_its_id(autojump_clock: MockClock, route: str, ttl) -> None:
@@ -63,7 +62,6 @@ async def test_a_lease_is_unaffected_by_an_earlier_one_with_its_id(autojump_cloc
         assert await remaining(cluster) > DAY - 10
 
 
-@pytest.mark.slow
 async def test_stops_and_transfers_keep_the_deadline(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await grant(leader := await cluster.wait_leader(), DAY)
@@ -75,7 +73,6 @@ async def test_stops_and_transfers_keep_the_deadline(autojump_clock: MockClock) 
         assert DAY - 21 <= await remaining(cluster) <= DAY - 16
 
 
-@pytest.mark.slow
 async def test_a_stop_that_runs_out_of_time_has_served_the_stalest_leases(autojump_clock, monkeypatch) -> None:
     monkeypatch.setattr(checkpoints, "_PER_ENTRY", 1)
     monkeypatch.setattr(checkpoints, "_SCANNED_PER_SLICE", 3)
@@ -124,7 +121,6 @@ async def test_a_new_leader_starts_long_leases_as_quickly_as_short_ones(autojump
     assert calls[1] < 1.1 * calls[0]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("ttl", "expected"), [(120, 120), (130, 120), (600, 540), (DAY, DAY)])
 async def test_a_crash_keeps_the_last_checkpoint_and_two_minutes(autojump_clock: MockClock, ttl, expected) -> None:
     async with MemoryCluster(1) as cluster:
@@ -136,7 +132,6 @@ async def test_a_crash_keeps_the_last_checkpoint_and_two_minutes(autojump_clock:
         assert expected - 1 <= await remaining(cluster) <= expected + 1
 
 
-@pytest.mark.slow
 async def test_a_key_of_a_week_expires_although_its_member_is_killed_daily(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await grant(member := await cluster.wait_leader(), 7 * DAY)
@@ -150,7 +145,6 @@ async def test_a_key_of_a_week_expires_although_its_member_is_killed_daily(autoj
         assert (await cluster.client.get("key")).count == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["kill", "stop"])
 async def test_a_session_of_15_minutes_survives_an_outage_of_a_day(autojump_clock: MockClock, ending: str) -> None:
     async with MemoryCluster(3) as cluster:
@@ -170,7 +164,6 @@ async def test_a_session_of_15_minutes_survives_an_outage_of_a_day(autojump_cloc
         assert await keep_alive(leader) == 900
 
 
-@pytest.mark.slow
 async def test_a_lease_of_two_minutes_writes_nothing_and_is_renewed_without_a_disk(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await grant(member := await cluster.wait_leader(), 120)
@@ -231,7 +224,6 @@ async def test_the_log_counts_the_keys_of_leases_that_really_expired(autojump_cl
     assert [one["leases"] for one in output.entries if one["event"] == "leases expired"] == [[f"{7:016x}: 2 keys"]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("key_bytes", "entries"), [(10, 1), (500_000, 3)])
 async def test_one_entry_expires_only_a_slice_of_keys(autojump_clock: MockClock, key_bytes, entries) -> None:
     """A member builds the tombstones of an entry's small deletions together, and again if it replays the entry."""

@@ -63,8 +63,6 @@ async def read_and_write(client, key):
         await client.get("", prefix=True)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda route: route != "follower")
 @pytest.mark.parametrize("route", ROUTES)
 async def test_one_stream_keeps_ten_thousand_leases_alive(autojump_clock: MockClock, route):
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:
@@ -89,8 +87,6 @@ class Iterations(trio.abc.Instrument):
         self.count += 1
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(autojump_clock: MockClock, route):
     """On a busy member an iteration takes milliseconds, so even 16 renewals per iteration would be too few."""
@@ -107,7 +103,6 @@ async def test_a_large_batch_of_lease_renewals_takes_few_event_loop_iterations(a
         assert sum(counts[1::2]) - sum(counts[::2]) < BATCHES * 5000 / 16
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_renewing_many_leases_clears_their_checkpoints_in_few_round_trips(autojump_clock: MockClock, route):
     options = {"lease_checkpoint_interval_seconds": 2}
@@ -123,7 +118,6 @@ async def test_renewing_many_leases_clears_their_checkpoints_in_few_round_trips(
         assert cluster.network.dials - dials < 10
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_many_expired_leases_are_revoked_in_few_round_trips(autojump_clock: MockClock, route):
     async with distant_cluster(3, RTT_SECONDS) as cluster, connected(cluster, route) as client:
@@ -137,7 +131,6 @@ async def test_many_expired_leases_are_revoked_in_few_round_trips(autojump_clock
         assert cluster.network.dials - dials < 10
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_keep_alive_stream_delivers_earlier_responses_before_failing_with_permission_denied(
     autojump_clock: MockClock, route
@@ -157,7 +150,6 @@ async def test_a_keep_alive_stream_delivers_earlier_responses_before_failing_wit
         assert (await ask(leader, m.LeaseTimeToLiveRequest(ID=3), alice)).TTL <= 50
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_", [m.LeaseKeepAliveRequest(ID=1), m.LeaseTimeToLiveRequest(ID=1)], ids=["renewal", "ttl"]
 )

@@ -25,7 +25,6 @@ LOGIN = m.AuthenticateRequest(name="alice", password="apw")
 RENEW = m.LeaseKeepAliveRequest(ID=1)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_a_call_is_counted_once_with_its_bytes(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path) as world:
@@ -39,7 +38,6 @@ async def test_a_call_is_counted_once_with_its_bytes(autojump_clock, tmp_path, p
         assert client.connections == 0
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 async def test_calls_that_are_admitted_several_times_are_counted_once(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, size=3) as world:
@@ -61,7 +59,6 @@ async def test_a_unary_call_over_a_websocket_is_refused_too(autojump_clock, tmp_
         assert (world.writes, world.client("10.0.0.1").refusals) == (1, 1)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_further_connections_are_refused_until_one_closes(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {connections: 2}") as world:
@@ -71,7 +68,6 @@ async def test_further_connections_are_refused_until_one_closes(autojump_clock, 
         assert await callers[2].put() == ""
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_further_watchers_are_refused_until_one_ends(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {watchers: 2}") as world:
@@ -83,7 +79,6 @@ async def test_further_watchers_are_refused_until_one_ends(autojump_clock, tmp_p
         assert (await callers[3].watch())[0] == ""
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_watch_on_a_new_stream_is_one_call(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {calls-per-second: 1}") as world:
@@ -108,7 +103,6 @@ async def test_a_refused_watcher_leaves_its_stream_open_and_a_loop_of_them_is_pa
         assert world.client("10.0.0.1").calls == {"Watch": 66}
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_watcher_that_is_refused_on_a_new_stream_each_time_is_paced(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {watchers: 1}") as world:
@@ -140,7 +134,6 @@ async def test_canceled_compacted_and_invalid_watchers_do_not_count(autojump_clo
             assert (caller.response.canceled, world.client("10.0.0.1").watchers) == (True, 0)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_blocking_ends_watches_and_refuses_new_ones(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path) as world:
@@ -205,7 +198,6 @@ async def test_blocking_a_user_spares_the_others_on_its_connection(autojump_cloc
         assert [world.client(name).connections for name in ("alice", "root", "10.0.0.1")] == [1, 1, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "json", "http2", "websocket"])
 async def test_a_token_that_is_not_applied_yet_does_not_hide_a_blocked_user(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "users: {alice: {blocked: true}}", size=3) as world:
@@ -226,7 +218,6 @@ async def test_a_token_that_is_not_applied_yet_does_not_hide_a_blocked_user(auto
         assert (sum(world.client("alice").calls.values()), world.client("10.0.0.1").calls) == (1, {})
 
 
-@pytest.mark.slow
 async def test_a_token_that_arrives_after_the_wait_does_not_hide_a_blocked_user(autojump_clock, tmp_path):
     async with limited(tmp_path, "users: {alice: {blocked: true}}", size=3) as world:
         leader = world.cluster.leader()
@@ -240,7 +231,6 @@ async def test_a_token_that_arrives_after_the_wait_does_not_hide_a_blocked_user(
         assert await receive() == "etcdserver: invalid auth token"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tokens", ["simple", "jwt"])
 async def test_logins_invalid_tokens_and_deleted_users_count_against_the_address(autojump_clock, tmp_path, tokens):
     (tmp_path / "key").write_bytes(bytes(range(33, 97)))
@@ -268,7 +258,6 @@ async def test_calls_count_against_the_address_once_auth_is_disabled(autojump_cl
         assert [await caller.call(m.AuthDisableRequest()), await caller.put()] == ["", REFUSED]
 
 
-@pytest.mark.slow
 async def test_the_default_spares_root_logins_peers_and_health_checks(autojump_clock, tmp_path):
     async with limited(tmp_path, "default: {blocked: true}", size=3) as world:
         await set_up(world.member)
@@ -329,7 +318,6 @@ async def test_delayed_refusals_are_bounded_and_not_logged_as_slow(autojump_cloc
         assert float(total.split()[-1]) < limiter.PAUSE_SECONDS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(autojump_clock, tmp_path, transport):
     async with (
@@ -350,7 +338,6 @@ async def test_the_client_library_reports_a_block_without_retrying_in_a_loop(aut
         assert (blocked.refusals - revocations < 20, revocations < 60) == (True, True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clock, tmp_path, transport):
     async with (
@@ -378,7 +365,6 @@ async def test_the_librarys_watches_all_resume_despite_a_rate_limit(autojump_clo
         assert world.client("10.0.0.1").refusals == 0
 
 
-@pytest.mark.slow
 async def test_reconnecting_keeps_the_allowance_and_the_table_stays_bounded(autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr(clients_module, "DISCONNECTED_MAX", 5)
     async with limited(tmp_path, "default: {calls-per-second: 0.01}") as world:

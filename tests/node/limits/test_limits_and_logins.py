@@ -16,7 +16,6 @@ ROOT_LOGIN = m.AuthenticateRequest(name="root", password="rpw")
 INVALID = "etcdserver: invalid auth token"
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("flood", [m.AuthenticateRequest(name="gone", password="pw"), m.RangeRequest(key=b"a")])
 @pytest.mark.parametrize(("entry", "outcome"), [("default: %s", ""), ("addresses: {10.0.0.1: %s}", REFUSED)])
 async def test_only_an_address_entry_refuses_root_a_login(autojump_clock, tmp_path, flood, entry, outcome):
@@ -37,7 +36,6 @@ async def test_the_default_limits_v2_requests_with_a_wrong_password_but_not_root
         assert await (await world.connect("v2", token="root:pw")).put() == ""
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 @pytest.mark.parametrize("credentials", [("root", "rpw"), ("alice", "apw")])
 async def test_a_user_whose_token_expired_logs_in_again(autojump_clock, tmp_path, transport, credentials):
@@ -59,7 +57,6 @@ async def test_a_user_whose_token_expired_logs_in_again(autojump_clock, tmp_path
                 assert (await anext(watch)).kv.value == b"3"
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json", "http2"])
 async def test_repeated_refusals_of_an_invalid_token_are_delayed(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {blocked: true}") as world:

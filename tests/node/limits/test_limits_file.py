@@ -50,7 +50,6 @@ def test_a_name_is_taken_as_written(name):
     assert list(parse(f"users:\n  {name}: {{watchers: 1}}").users) == [name]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
@@ -107,7 +106,6 @@ def test_the_narrowest_range_applies():
     assert [limits.of_address(host).name for host in hosts] == [*names, ""]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("text", [None, "users: [", 'users: {"CORP\\U12345678": {}}'])
 async def test_a_member_starts_without_limits_if_the_file_is_unusable(autojump_clock, tmp_path, text):
     async with limited(tmp_path, BLOCK) as world:

@@ -37,7 +37,6 @@ async def test_blocking_a_user_ends_its_streams_and_spares_the_others(autojump_c
                 await drain(again, 60)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["grpc", "json"])
 async def test_watches_that_resume_together_outlast_a_rate_limit(autojump_clock, tmp_path, transport):
     async with (
@@ -105,7 +104,6 @@ async def test_a_limited_proxy_passes_its_probes_within_the_kubelets_timeout(aut
                 assert await probe(world, path) == 200
 
 
-@pytest.mark.slow
 async def test_a_limited_proxy_still_reports_a_lost_quorum(autojump_clock, tmp_path):
     async with limited(tmp_path, "default: {calls-per-second: 0.01}", size=3) as world, proxied(world.cluster):
         _, *others = world.cluster.members

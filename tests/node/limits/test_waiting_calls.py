@@ -57,7 +57,6 @@ async def keys(world) -> list[bytes]:
     return [kv.key for kv in sorted(found.kvs, key=lambda kv: kv.mod_revision)]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", [*UNARY, "v2"])
 async def test_a_loop_is_slowed_to_the_rate_and_never_fails(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {calls-per-second: 5}") as world:
@@ -67,7 +66,6 @@ async def test_a_loop_is_slowed_to_the_rate_and_never_fails(autojump_clock, tmp_
         assert (world.writes, sum(world.client("10.0.0.1").calls.values())) == (16, 15)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_a_clients_connections_take_turns(autojump_clock, tmp_path, protocol):
     async with exhausted(tmp_path, "grpc", 5) as (world, flood):
@@ -77,7 +75,6 @@ async def test_a_clients_connections_take_turns(autojump_clock, tmp_path, protoc
         assert (outcome, seconds) == ("", 0.4)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", MULTIPLEXED)
 @pytest.mark.parametrize("lifted", [False, True])
 async def test_a_connections_writes_start_in_order(autojump_clock, tmp_path, protocol, lifted):
@@ -96,7 +93,6 @@ async def test_a_connections_writes_start_in_order(autojump_clock, tmp_path, pro
         assert await keys(world) == [*expected, b"last"]
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", UNARY)
 async def test_the_wait_is_not_counted_as_the_members_latency(autojump_clock, tmp_path, protocol):
     async with exhausted(tmp_path, protocol, 1) as (world, caller):
@@ -119,7 +115,6 @@ async def test_users_that_share_a_connection_wait_separately(autojump_clock, tmp
         assert await of_alice() == REFUSED
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", UNARY)
 @pytest.mark.parametrize(("timeout", "seconds"), [(None, 5), ("60S", 5), ("3S", 1.5), ("200m", 0.1)])
 async def test_a_call_without_a_turn_is_refused_in_time(autojump_clock, tmp_path, protocol, timeout, seconds):
@@ -131,7 +126,6 @@ async def test_a_call_without_a_turn_is_refused_in_time(autojump_clock, tmp_path
         assert (await keys(world), client.refusals, client.waiting) == ([HELD], 1, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("protocol", "how"), [*((one, "close") for one in (*UNARY, "v2")), *((one, "cancel") for one in MULTIPLEXED)]
 )
@@ -161,7 +155,6 @@ async def test_blocking_refuses_the_calls_that_wait(autojump_clock, tmp_path, pr
         assert (outcome, 0 < seconds < 2, await keys(world)) == (REFUSED, True, [HELD])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", UNARY)
 @pytest.mark.parametrize("request_", [m.LeaseKeepAliveRequest(ID=1), *RELEASES.values()], ids=["renew", *RELEASES])
 async def test_renewals_and_releases_pass_waiting_reads(autojump_clock, tmp_path, protocol, request_):
@@ -234,7 +227,6 @@ async def test_a_release_proceeds_if_its_key_reaches_this_member_late(autojump_c
         assert await keys(world) == [HELD]
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("protocol", MULTIPLEXED)
 @pytest.mark.parametrize("name", RELEASES)
 async def test_a_release_follows_its_connections_earlier_writes(autojump_clock, tmp_path, protocol, name):
@@ -257,7 +249,6 @@ async def test_a_release_that_runs_out_of_time_refuses_the_earlier_writes(autoju
         assert (await later(), await keys(world)) == ("", [b"later"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_new_watch_stream_waits_without_a_time_limit(autojump_clock, tmp_path, protocol):
     async with exhausted(tmp_path, "grpc") as (world, _):
@@ -274,7 +265,6 @@ async def test_a_stream_that_waits_keeps_its_deadline(autojump_clock, tmp_path, 
         assert (round(trio.current_time() - began_at), world.client("10.0.0.1").waiting) == (7, 0)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 async def test_watchers_are_created_in_order_and_a_cancel_stays_behind(autojump_clock, tmp_path, protocol):
     async with limited(tmp_path, "default: {calls-per-second: 0.1}") as world:
@@ -296,7 +286,6 @@ async def test_watchers_that_wait_together_do_not_exceed_the_limit_on_watchers(a
         assert sorted([await receive() for receive in streams]) == ["", REFUSED]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 async def test_waiting_calls_are_bounded_for_each_client_and_for_the_member(
     autojump_clock, tmp_path, monkeypatch, protocol

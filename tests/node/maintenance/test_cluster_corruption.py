@@ -21,7 +21,6 @@ from trioetcd.node.maintenance import corruption, hashing
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow
 async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, corrupt_check_interval_seconds=8.0) as cluster:
         for number in range(5):
@@ -40,7 +39,6 @@ async def test_the_leader_detects_a_diverged_member_and_writes_stop(autojump_clo
         assert (await cluster.client.get("k1")).count == 1
 
 
-@pytest.mark.slow
 async def test_the_compact_hash_check_detects_a_diverged_member_after_a_compaction(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
         revision = (await cluster.client.put("k", "value")).header.revision
@@ -58,7 +56,6 @@ async def test_the_compact_hash_check_detects_a_diverged_member_after_a_compacti
         assert (await cluster.client.call(m.AlarmRequest())).alarms == expected
 
 
-@pytest.mark.slow
 async def test_a_diverged_member_does_not_start(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await cluster.client.put("k", "value")
@@ -73,7 +70,6 @@ async def test_a_diverged_member_does_not_start(autojump_clock: MockClock) -> No
             await odd.start()
 
 
-@pytest.mark.slow
 async def test_unreachable_peers_do_not_fail_the_initial_corruption_check(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, initial_corrupt_check=True) as cluster:
         await cluster.client.put("k", "value")
@@ -110,8 +106,6 @@ async def checks(cluster, result):
     return float(re.search(f'trioetcd_corruption_checks_total{{result="{result}"}} (.*)', text)[1])
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "corrupt"), [(3, [0]), (5, [0, 3]), (5, [1, 2])])
 async def test_the_corrupt_alarm_names_the_members_whose_hash_differs_from_the_majority(
     autojump_clock, log_path, size, corrupt
@@ -124,7 +118,6 @@ async def test_the_corrupt_alarm_names_the_members_whose_hash_differs_from_the_m
         assert await checks(cluster, "inconsistent")
 
 
-@pytest.mark.slow
 async def test_a_learner_that_shares_the_leaders_damage_does_not_outvote_a_healthy_voter(autojump_clock, log_path):
     async with checked_cluster(2, log_path) as cluster:
         await trio.sleep(6)  # the voters must have been connected for a while
@@ -151,7 +144,6 @@ async def test_a_learner_that_shares_the_leaders_damage_does_not_outvote_a_healt
         assert await blamed(healthy) == set()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", ["two members", "three hashes", "one member is down"])
 async def test_the_corrupt_alarm_names_no_member_when_no_hash_has_a_majority(autojump_clock, log_path, case):
     async with checked_cluster(2 if case == "two members" else 3, log_path) as cluster:
@@ -173,7 +165,6 @@ def slow_hashing(monkeypatch, module, seconds):
     monkeypatch.setattr(module, "hash_keys", hash_keys)
 
 
-@pytest.mark.slow
 async def test_the_timeout_for_peer_hashes_grows_with_the_local_hashing_time(autojump_clock, log_path, monkeypatch):
     slow_hashing(monkeypatch, corruption, 40)
     slow_hashing(monkeypatch, peer_handler, 100)
@@ -183,7 +174,6 @@ async def test_the_timeout_for_peer_hashes_grows_with_the_local_hashing_time(aut
         assert await blamed(leader, 120) == {follower.id}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reason", ["timed out", "no listener"])
 async def test_a_member_skipped_by_the_corruption_check_is_logged_and_counted(
     autojump_clock, log_path, monkeypatch, reason
@@ -202,7 +192,6 @@ async def test_a_member_skipped_by_the_corruption_check_is_logged_and_counted(
         assert await checks(cluster, "incomplete")
 
 
-@pytest.mark.slow
 async def test_corruption_is_detected_on_a_follower_that_lags_behind_steady_writes(autojump_clock, log_path):
     async with checked_cluster(3, log_path) as cluster:
         leader, follower, _ = await leader_first(cluster)
@@ -215,7 +204,6 @@ async def test_corruption_is_detected_on_a_follower_that_lags_behind_steady_writ
         assert await blamed(leader, 0) == {follower.id}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_partitioned", [False, True])
 async def test_the_compact_hash_check_is_retried_until_every_member_has_responded(autojump_clock, is_partitioned):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
@@ -232,7 +220,6 @@ async def test_the_compact_hash_check_is_retried_until_every_member_has_responde
         assert await blamed(leader) == {follower.id}
 
 
-@pytest.mark.slow
 async def test_the_check_waits_for_a_follower_that_has_yet_to_apply_the_compaction(autojump_clock):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=0.1) as cluster:
         leader, follower, _ = await leader_first(cluster)
@@ -242,7 +229,6 @@ async def test_the_check_waits_for_a_follower_that_has_yet_to_apply_the_compacti
         assert await blamed(leader) == {leader.id}
 
 
-@pytest.mark.slow
 async def test_the_compact_hash_check_is_repeated_until_it_can_name_the_corrupt_member(autojump_clock):
     async with MemoryCluster(3, compact_hash_check_interval_seconds=8.0) as cluster:
         leader, follower, _ = await leader_first(cluster)
@@ -254,7 +240,6 @@ async def test_the_compact_hash_check_is_repeated_until_it_can_name_the_corrupt_
         assert await blamed(leader) == {0, leader.id}
 
 
-@pytest.mark.slow
 async def test_the_timeout_for_peer_hashes_grows_with_the_election_timeout(autojump_clock, monkeypatch):
     slow_hashing(monkeypatch, peer_handler, 15)
     settings = {"heartbeat_interval_ms": 500, "election_timeout_ms": 5000, "corrupt_check_interval_seconds": 8.0}
@@ -264,7 +249,6 @@ async def test_the_timeout_for_peer_hashes_grows_with_the_election_timeout(autoj
         assert await blamed(leader) == {follower.id}
 
 
-@pytest.mark.slow
 async def test_a_slow_compact_hash_check_whose_read_fails_is_not_repeated_at_once(autojump_clock, monkeypatch):
     failed_at = []
 

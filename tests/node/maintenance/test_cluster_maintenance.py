@@ -40,7 +40,6 @@ async def put_many(member: MemoryMember, count: int) -> None:
 # -- alarms and quota
 
 
-@pytest.mark.slow
 async def test_an_alarm_is_seen_by_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         one, other = await followers_of(cluster)
@@ -59,7 +58,6 @@ async def test_an_alarm_is_seen_by_all_members(autojump_clock: MockClock) -> Non
         await one.client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_one_follower_over_quota_stops_all_writes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, start=False) as cluster:
         small = cluster.members[0]
@@ -141,7 +139,6 @@ async def fill(cluster: MemoryCluster) -> None:
     await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_snapshot_taken_under_writes_restores_to_a_new_cluster(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -175,7 +172,6 @@ async def test_a_snapshot_taken_under_writes_restores_to_a_new_cluster(
         await restored.wait_converged()
 
 
-@pytest.mark.slow
 async def test_an_empty_member_of_a_restored_cluster_receives_the_restored_data(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -213,7 +209,6 @@ async def test_leadership_moves_to_the_requested_member(autojump_clock: MockCloc
         assert trio.current_time() - began < 0.5
 
 
-@pytest.mark.slow
 async def test_a_leadership_transfer_to_an_unreachable_member_times_out(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -228,7 +223,6 @@ async def test_a_leadership_transfer_to_an_unreachable_member_times_out(autojump
 # -- defragmentation, hashes
 
 
-@pytest.mark.slow
 async def test_writes_continue_during_defragmentation(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, disk_seconds=0.02) as cluster:
         await fill(cluster)
@@ -250,7 +244,6 @@ async def test_writes_continue_during_defragmentation(autojump_clock: MockClock)
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_the_hash_rpc_returns_the_same_hash_on_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         await fill(cluster)
@@ -266,7 +259,6 @@ async def test_the_hash_rpc_returns_the_same_hash_on_all_members(autojump_clock:
 # -- downgrades
 
 
-@pytest.mark.slow
 async def test_a_downgrade_is_replicated_and_survives_a_restart(autojump_clock: MockClock) -> None:
     enable, cancel = int(m.DowngradeAction.ENABLE), int(m.DowngradeAction.CANCEL)
     async with MemoryCluster(3) as cluster:

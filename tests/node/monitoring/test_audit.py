@@ -138,7 +138,6 @@ async def test_a_deeply_nested_transaction_is_recorded(autojump_clock: MockClock
         assert "innermost" in str(record)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("message", "subject"),
     [

@@ -66,7 +66,6 @@ async def test_spans_are_delivered(collector: MockCollector, target: str) -> Non
     assert collector.has_spans.is_set()
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize(("kind", "target"), [*(("newest-etcd", one) for one in TARGETS), ("trioetcd", TARGETS[0])])
 def test_a_member_delivers_spans(collector: MockCollector, kind: str, target: str, tmp_path: Path, monkeypatch) -> None:

@@ -51,7 +51,6 @@ async def test_a_slow_write_is_logged_with_its_caller_and_latency_breakdown(
         assert float(str(event["spent"]["log_sync"]).rstrip("s")) >= 2  # type: ignore[index]
 
 
-@pytest.mark.slow
 async def test_a_request_waiting_for_a_quorum_is_logged_as_slow(autojump_clock: MockClock, log: Log) -> None:
     async with MemoryCluster(3, log=log.logger) as cluster:
         leader = await cluster.wait_leader()
@@ -183,7 +182,6 @@ async def test_an_otlp_collector_receives_the_spans_of_sampled_calls() -> None:
     assert span.status.code == span.status.STATUS_CODE_ERROR
 
 
-@pytest.mark.slow
 async def test_spans_for_an_unreachable_collector_are_dropped_and_the_drop_is_logged(log: Log) -> None:
     config = TracingConfig("127.0.0.1:1", "etcd", "", samples_per_million=1_000_000)
     tracer = Tracer(config=config, random=Random(1), wall_seconds=lambda: 100.0)

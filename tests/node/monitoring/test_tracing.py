@@ -71,7 +71,6 @@ async def over_websocket(stream: trio.abc.Stream) -> None:
         await socket.aclose()
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("keep_alive", [over_grpc, over_json, over_json_once, over_websocket])
 async def test_the_span_of_a_streaming_call_is_a_child_of_the_client_span(
     autojump_clock: MockClock, batches: list[list[Span]], keep_alive
@@ -98,7 +97,6 @@ async def record(bursts: list[int], log: Log) -> None:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_a_healthy_collector_receives_every_span_in_batches(
     autojump_clock: MockClock, batches: list[list[Span]], tmp_path: Path
 ) -> None:
@@ -109,7 +107,6 @@ async def test_a_healthy_collector_receives_every_span_in_batches(
     assert log.path.read_text() == ""
 
 
-@pytest.mark.slow
 async def test_dropped_spans_are_logged(autojump_clock: MockClock, batches: list[list[Span]], tmp_path: Path) -> None:
     log = Log(tmp_path / "log")
     await record([SPANS_MAX + 3], log)

@@ -1,6 +1,5 @@
 """Compare membership changes with a model, while proposals are lost, repeated and overtaken by other members'."""
 
-import sys
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -12,7 +11,6 @@ from types import SimpleNamespace
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.harness.seeds import run_seeds
 from tests.simulation.state_checks import copy_of
 from tests.storage.applying import do
 from trioetcd.api.errors import ApiError, ErrorKind
@@ -303,7 +301,3 @@ class Scenario:
                 change()
                 is_allowed = True
             assert is_allowed == expected, f"wrong verdict: {change} on {members} at {own}, connected for {ages}"
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

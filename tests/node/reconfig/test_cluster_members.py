@@ -37,7 +37,6 @@ async def listed(member: MemoryMember) -> list[tuple[str, bool]]:
     return sorted((one.name, one.isLearner) for one in answer.members)
 
 
-@pytest.mark.slow
 async def test_a_cluster_grows_from_one_member_to_three_without_losing_data(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         await cluster.client.put("before", "1")
@@ -69,7 +68,6 @@ async def test_a_new_member_catches_up_from_a_snapshot(autojump_clock: MockClock
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_member_connects_to_a_peer_that_it_knows_only_from_a_snapshot(autojump_clock: MockClock) -> None:
     async with one_far_behind(strict_reconfig_check=False) as (cluster, behind):
         leader = await cluster.wait_leader()
@@ -81,7 +79,6 @@ async def test_a_member_connects_to_a_peer_that_it_knows_only_from_a_snapshot(au
         assert {peer.id for peer in peers} == {added.member.ID, *(one.id for one in cluster.others(behind))}
 
 
-@pytest.mark.slow
 async def test_a_learner_rejects_most_calls_until_promoted(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -114,7 +111,6 @@ async def test_a_learner_rejects_most_calls_until_promoted(autojump_clock: MockC
         assert leader.parts.promotion.succeeded == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", [0, 3])
 async def test_the_learner_limit_is_enforced(autojump_clock: MockClock, limit: int) -> None:
     async with MemoryCluster(3, max_learners=limit, strict_reconfig_check=False) as cluster:
@@ -130,7 +126,6 @@ async def test_the_learner_limit_is_enforced(autojump_clock: MockClock, limit: i
         assert len((await follower.client.member_list()).members) == 3 + limit
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("voters", "stopped", "is_promoted"), [(1, 0, False), (3, 1, False), (3, 0, True)])
 async def test_a_learner_that_is_down_is_not_promoted_if_the_quorum_would_need_it(
     autojump_clock: MockClock, voters: int, stopped: int, is_promoted: bool
@@ -167,7 +162,6 @@ async def test_a_learner_that_lags_is_not_promoted(autojump_clock: MockClock) ->
         await cluster.promote_member(learner)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("through", ["leader", "follower"])
 async def test_a_learner_that_never_started_is_not_promoted_before_the_leader_has_applied_its_addition(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, through: str
@@ -195,7 +189,6 @@ async def test_a_learner_does_not_count_toward_quorum(autojump_clock: MockClock)
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_removed_follower_exits_and_cannot_restart(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -215,7 +208,6 @@ async def test_a_removed_follower_exits_and_cannot_restart(autojump_clock: MockC
         assert await listed(other) == sorted([(leader.name, False), (other.name, False)])
 
 
-@pytest.mark.slow
 async def test_a_member_with_an_empty_log_learns_of_its_removal(autojump_clock: MockClock) -> None:
     """No peer connects to the member, so it must fetch the member list and dial its peers, as when it joined."""
     async with MemoryCluster(2) as cluster:
@@ -234,7 +226,6 @@ async def test_a_member_with_an_empty_log_learns_of_its_removal(autojump_clock: 
             await member.wait_ended()
 
 
-@pytest.mark.slow
 async def test_a_follower_that_was_down_learns_of_its_removal(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -248,7 +239,6 @@ async def test_a_follower_that_was_down_learns_of_its_removal(autojump_clock: Mo
             await follower.wait_ended()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3])
 async def test_the_cluster_survives_removing_its_leader(autojump_clock: MockClock, size: int) -> None:
     """With two members, the survivor must learn that the removal is committed, or there is no quorum."""
@@ -268,7 +258,6 @@ async def test_the_cluster_survives_removing_its_leader(autojump_clock: MockCloc
             await leader.start()
 
 
-@pytest.mark.slow
 async def test_a_removed_member_can_be_replaced(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -280,7 +269,6 @@ async def test_a_removed_member_can_be_replaced(autojump_clock: MockClock) -> No
         assert len(await listed(new)) == 3
 
 
-@pytest.mark.slow
 async def test_a_member_keeps_working_after_its_peer_url_changes(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -337,7 +325,6 @@ async def test_concurrent_changes_are_all_applied(autojump_clock: MockClock) -> 
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_membership_change_waits_for_a_quorum_and_is_applied_once(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, strict_reconfig_check=False) as cluster:
         leader = await cluster.wait_leader()
@@ -363,7 +350,6 @@ async def test_a_membership_change_waits_for_a_quorum_and_is_applied_once(autoju
         assert len((await leader.client.call(m.MemberListRequest())).members) == 4
 
 
-@pytest.mark.slow
 async def test_a_membership_change_survives_the_loss_of_the_leader(autojump_clock: MockClock) -> None:
     """A forwarded change is lost with the leader, so the follower forwards it to the next leader."""
     async with MemoryCluster(3) as cluster:
@@ -417,7 +403,6 @@ async def test_an_unknown_member_cannot_join(autojump_clock: MockClock) -> None:
             await member.start()
 
 
-@pytest.mark.slow
 async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock: MockClock) -> None:
     """The quorum needs the joining member, so the other one has no entries yet. Neither may wait for the other."""
     async with MemoryCluster(1) as cluster:
@@ -438,7 +423,6 @@ async def test_a_member_joins_while_another_new_member_has_no_log(autojump_clock
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_member_joins_although_the_first_peer_it_contacts_has_a_stale_member_list(
     autojump_clock: MockClock,
 ) -> None:
@@ -460,7 +444,6 @@ async def test_a_member_joins_although_the_first_peer_it_contacts_has_a_stale_me
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_member_that_lost_its_disk_cannot_rejoin_with_its_old_id(autojump_clock: MockClock) -> None:
     """The member has no record of its earlier votes and acknowledgements."""
     async with MemoryCluster(1) as cluster:
@@ -473,7 +456,6 @@ async def test_a_member_that_lost_its_disk_cannot_rejoin_with_its_old_id(autojum
             await member.start()
 
 
-@pytest.mark.slow
 async def test_a_wiped_member_rejoins_with_unchanged_flags_after_being_removed_and_added_again(
     autojump_clock: MockClock,
 ) -> None:
@@ -500,8 +482,6 @@ async def test_a_wiped_member_rejoins_with_unchanged_flags_after_being_removed_a
         assert (await lost.client.get("key")).kvs[0].value == b"value"
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda number: number != 0)
 @pytest.mark.parametrize("missed", ["the addition", "the removal and the addition"])
 @pytest.mark.parametrize("number", range(4))
 async def test_a_replaced_member_rejoins_although_one_peer_lags(
@@ -524,8 +504,6 @@ async def test_a_replaced_member_rejoins_although_one_peer_lags(
         assert lost.id == added.member.ID
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(4))
 async def test_a_wiped_member_cannot_rejoin_even_if_a_lagging_peer_never_saw_it_start(
     autojump_clock: MockClock, number: int
@@ -547,7 +525,6 @@ async def test_a_wiped_member_cannot_rejoin_even_if_a_lagging_peer_never_saw_it_
             await lost.start()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operations", range(1, 60, 6))
 async def test_a_member_that_crashes_while_joining_restarts_with_its_assigned_id(
     autojump_clock: MockClock, operations: int

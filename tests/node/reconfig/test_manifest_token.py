@@ -22,7 +22,6 @@ async def cluster_id_of(cluster):
     return (await cluster.client.member_list()).header.cluster_id
 
 
-@pytest.mark.slow
 async def test_clusters_in_different_namespaces_share_no_id(autojump_clock):
     ids = set()
     for namespace in ("production", "staging"):
@@ -31,8 +30,6 @@ async def test_clusters_in_different_namespaces_share_no_id(autojump_clock):
     assert len(ids) == 8
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("boots_first", [False, True])
 async def test_an_existing_cluster_keeps_its_id_and_replaces_a_lost_volume(autojump_clock, boots_first):
     async def restart_like_a_kubelet(member):

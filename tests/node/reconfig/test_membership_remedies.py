@@ -50,8 +50,6 @@ async def refusal_of(command, *args):
 # -- corruption
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda address, place: (address, place) != ("same", "leader"))
 @pytest.mark.parametrize("place", ["leader", "follower"])
 @pytest.mark.parametrize("address", ["same", "new"])
 async def test_replacing_the_member_that_the_corrupt_alarm_names(autojump_clock, place, address):
@@ -84,7 +82,6 @@ async def test_replacing_the_member_that_the_corrupt_alarm_names(autojump_clock,
         await assert_is_voter(cluster, new)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_own", [True, False], ids=["its own keys", "a peer's keys"])
 async def test_replacing_a_member_after_the_initial_corruption_check(autojump_clock, is_own):
     async with MemoryCluster(3, initial_corrupt_check=True) as cluster:
@@ -103,7 +100,6 @@ async def test_replacing_a_member_after_the_initial_corruption_check(autojump_cl
         await assert_is_voter(cluster, corrupt)
 
 
-@pytest.mark.slow
 async def test_replacing_a_member_whose_database_lacks_a_revision(autojump_clock):
     async with MemoryCluster(3) as cluster:
         member, leader = await follower_of(cluster)
@@ -121,7 +117,6 @@ async def test_replacing_a_member_whose_database_lacks_a_revision(autojump_clock
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 async def test_adding_a_member_with_a_foreign_log_again(autojump_clock, monkeypatch):
     monkeypatch.setattr(Standing, "judge", lambda *_: None)  # as between earlier releases, which compare no histories
     fetch_all = StatementFetcher.fetch_all
@@ -156,8 +151,6 @@ async def test_adding_a_member_with_a_foreign_log_again(autojump_clock, monkeypa
 # -- cluster ID mismatch
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda remedy: remedy != "join")
 @pytest.mark.parametrize("remedy", ["join", "correct the data directory", "correct the peer URL"])
 async def test_a_member_of_another_cluster(autojump_clock, remedy):
     logs = Logs()
@@ -216,7 +209,6 @@ async def test_a_member_of_another_cluster(autojump_clock, remedy):
 # -- different histories
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kept", ["forced", "restored"])
 async def test_keeping_the_history_of_a_minority(autojump_clock, tmp_path, kept):
     logs = Logs()
@@ -251,7 +243,6 @@ async def test_keeping_the_history_of_a_minority(autojump_clock, tmp_path, kept)
 # -- unreachable members
 
 
-@pytest.mark.slow
 async def test_opening_the_firewall(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -269,7 +260,6 @@ async def test_opening_the_firewall(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 async def test_correcting_the_peer_url_that_a_peer_cannot_reach(autojump_clock):
     logs = Logs()
     async with logs.cluster() as cluster:
@@ -290,7 +280,6 @@ async def test_correcting_the_peer_url_that_a_peer_cannot_reach(autojump_clock):
 # -- join
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("name", "host", "remedy"),
     [
@@ -323,7 +312,6 @@ async def test_joining_again_immediately_after_a_failed_start(autojump_clock):
         await join(cluster, member, first)
 
 
-@pytest.mark.slow
 async def test_replacing_instead_of_joining(autojump_clock):
     async with MemoryCluster(3) as cluster:
         member, leader = await follower_of(cluster)
@@ -338,7 +326,6 @@ async def test_replacing_instead_of_joining(autojump_clock):
 # -- member replace
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["give the new member another URL", "first to discard its data"])
 async def test_replacing_a_running_member_at_its_own_address(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -356,7 +343,6 @@ async def test_replacing_a_running_member_at_its_own_address(autojump_clock, rem
         await assert_is_voter(cluster, new)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["Choose another URL", "finish with"])
 async def test_replacing_a_member_at_the_address_of_a_voter(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -375,7 +361,6 @@ async def test_replacing_a_member_at_the_address_of_a_voter(autojump_clock, reme
         await assert_is_voter(cluster, new)
 
 
-@pytest.mark.slow
 async def test_replacing_the_only_voter_while_it_runs(autojump_clock):
     async with MemoryCluster(1) as cluster:
         (old,) = cluster.members
@@ -391,7 +376,6 @@ async def test_replacing_the_only_voter_while_it_runs(autojump_clock):
         await assert_is_voter(cluster, new)
 
 
-@pytest.mark.slow
 async def test_replacing_one_of_two_members_with_the_same_name(autojump_clock):
     async with MemoryCluster(3) as cluster:
         old, leader = await follower_of(cluster)

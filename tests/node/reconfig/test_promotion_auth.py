@@ -29,7 +29,6 @@ async def test_the_peer_port_refuses_promotion_when_auth_is_enabled(autojump_clo
         assert b"send the request to the leader" in response.body
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("credential", ["token", "certificate"])
 async def test_root_can_promote_a_learner_through_a_follower(autojump_clock: MockClock, credential: str) -> None:
     async with MemoryCluster(2, bcrypt_cost=4) as cluster:

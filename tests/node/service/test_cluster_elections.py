@@ -53,7 +53,6 @@ class Observer:
             self.error = error.message
 
 
-@pytest.mark.slow
 async def test_election_api_candidates_win_in_campaign_order_across_a_raft_leader_failure(
     autojump_clock: MockClock,
 ) -> None:
@@ -146,7 +145,6 @@ async def test_a_lagging_observe_stream_skips_to_the_current_election_leader_aft
                 assert (await anext(responses)).kv.value == b"current"
 
 
-@pytest.mark.slow
 async def test_a_candidate_whose_lease_expired_cannot_win(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
@@ -170,7 +168,6 @@ async def test_a_candidate_whose_lease_expired_cannot_win(autojump_clock: MockCl
             await member.services.election.leader(m.LeaderRequest(name=b"e"), ANYONE)
 
 
-@pytest.mark.slow
 async def test_an_observe_call_with_require_leader_fails_without_a_raft_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()

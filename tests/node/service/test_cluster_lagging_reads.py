@@ -31,7 +31,6 @@ def read_at(request):
     return request.param
 
 
-@pytest.mark.slow
 async def test_a_lagging_follower_waits_for_the_requested_revision_before_serving_a_read(autojump_clock, read_at):
     async with MemoryCluster(3) as cluster:
         leader = await cluster.wait_leader()
@@ -48,7 +47,6 @@ async def test_a_lagging_follower_waits_for_the_requested_revision_before_servin
         assert [kv.value for kv in found.kvs] == [b"1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("isolated_seconds", "seconds_max"), [(None, 0.01), (0, 1.01), (5, 1.01)])
 async def test_a_read_at_a_future_revision_is_rejected_within_a_second(
     autojump_clock, read_at, isolated_seconds, seconds_max
@@ -65,7 +63,6 @@ async def test_a_read_at_a_future_revision_is_rejected_within_a_second(
         assert caught.value == ApiError.of(ErrorKind.FUTURE_REV)
 
 
-@pytest.mark.slow
 async def test_a_read_at_an_applied_revision_does_not_wait(autojump_clock, read_at):
     async with MemoryCluster(3) as cluster:
         follower = cluster.others(await cluster.wait_leader())[0]

@@ -30,7 +30,6 @@ def keys_of(kvs: list[m.KeyValue]) -> list[bytes]:
     return [kv.key for kv in kvs]
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_large_ranges_are_served(autojump_clock: MockClock, client: Client) -> None:
     got = await client.get("k", prefix=True)
     assert keys_of(got.kvs) == KEYS
@@ -47,7 +46,6 @@ async def test_large_ranges_are_served(autojump_clock: MockClock, client: Client
         await client.get("k", prefix=True, revision=999)
 
 
-@pytest.mark.slow
 async def test_large_read_only_transactions_are_served(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     for compare, succeeded in (([], True), ([mod_revision_of("k", prefix=True) > 1], True)):
@@ -57,7 +55,6 @@ async def test_large_read_only_transactions_are_served(autojump_clock: MockClock
         assert [keys_of(one.kvs) if one else None for one in found] == [KEYS, [b"k07"], KEYS]
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_large_write_responses_are_served(autojump_clock: MockClock, client: Client) -> None:
     everything = get_op("k", prefix=True)
     answer = await client.txn(success=[put_op("k99", "new"), everything, delete_op("k2", prefix=True), everything])
@@ -74,7 +71,6 @@ async def test_large_write_responses_are_served(autojump_clock: MockClock, clien
     assert (await client.get("k", prefix=True)).count == 0
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_a_write_transaction_that_reads_too_many_keys_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -87,7 +83,6 @@ async def test_a_write_transaction_that_reads_too_many_keys_is_rejected(
         assert (await client.txn(compare=compare, success=ops)).succeeded
 
 
-@pytest.mark.slow
 async def test_a_write_transaction_that_returns_too_many_keys_is_rejected(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -100,7 +95,6 @@ async def test_a_write_transaction_that_returns_too_many_keys_is_rejected(
     assert (await client.delete("k", prefix=True, prev_kv=True)).deleted == 30
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_a_lease_with_too_many_keys_to_list_can_still_be_revoked(
     autojump_clock: MockClock, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,7 +111,6 @@ async def test_a_lease_with_too_many_keys_to_list_can_still_be_revoked(
     assert (await client.get("k", prefix=True)).count == 0
 
 
-@pytest.mark.slow
 async def test_a_large_deletion_does_not_block_requests_while_the_storage_engine_is_slow(
     autojump_clock: MockClock,
 ) -> None:
@@ -151,7 +144,6 @@ async def test_a_large_deletion_does_not_block_requests_while_the_storage_engine
         assert len({member.parts.machine.digest() for member in cluster.members}) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("asked", ["snapshot", "hash", "hash after a compaction"])
 async def test_snapshots_and_hashes_include_acknowledged_writes(autojump_clock: MockClock, asked: str) -> None:
     async with MemoryCluster(1, slice_size=SliceSize(keys=4, deletions=2)) as cluster:

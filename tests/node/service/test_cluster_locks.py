@@ -73,7 +73,6 @@ class Turns:
             self.told.append(lease)
 
 
-@pytest.mark.slow
 async def test_a_lock_is_granted_in_fifo_order_across_raft_leader_failures(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         first = await cluster.wait_leader()
@@ -101,7 +100,6 @@ async def test_a_lock_is_granted_in_fifo_order_across_raft_leader_failures(autoj
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_the_lock_passes_to_the_next_waiter_when_the_lease_of_the_holder_expires(
     autojump_clock: MockClock,
 ) -> None:
@@ -124,7 +122,6 @@ async def test_the_lock_passes_to_the_next_waiter_when_the_lease_of_the_holder_e
         assert trio.current_time() - granted_at >= 18
 
 
-@pytest.mark.slow
 async def test_a_waiter_with_an_expired_lease_never_gets_the_lock(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
@@ -143,7 +140,6 @@ async def test_a_waiter_with_an_expired_lease_never_gets_the_lock(autojump_clock
             await lock(member, 2)
 
 
-@pytest.mark.slow
 async def test_a_recreated_lock_key_queues_as_a_new_waiter(autojump_clock: MockClock) -> None:
     """The waiter had the first key's position. The second key is queued after those created in between."""
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
@@ -163,7 +159,6 @@ async def test_a_recreated_lock_key_queues_as_a_new_waiter(autojump_clock: MockC
         assert set(line_at(member)) == {b"l/2"}
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("after_seconds", [0.1, 2.0])
 async def test_a_disconnected_waiter_leaves_the_queue(autojump_clock: MockClock, after_seconds: float) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
@@ -186,7 +181,6 @@ async def test_a_disconnected_waiter_leaves_the_queue(autojump_clock: MockClock,
         await turns.expect(1, 3)
 
 
-@pytest.mark.slow
 async def test_a_cancelled_lock_call_returns_in_bounded_time_without_a_quorum(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
@@ -208,7 +202,6 @@ async def test_a_cancelled_lock_call_returns_in_bounded_time_without_a_quorum(au
         assert line_at(member) == []
 
 
-@pytest.mark.slow
 async def test_stopping_a_member_removes_its_waiters_from_the_lock_queue(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         await cluster.wait_leader()
@@ -230,7 +223,6 @@ async def test_stopping_a_member_removes_its_waiters_from_the_lock_queue(autojum
         )
 
 
-@pytest.mark.slow
 async def test_a_lock_never_has_more_than_one_holder_while_leaders_fail(autojump_clock: MockClock) -> None:
     """Workers on all members retry after errors, while leaders are killed and isolated.
 

@@ -10,7 +10,6 @@ from trioetcd.client import Compacted
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow
 async def test_no_watcher_misses_an_event_across_a_leader_change(autojump_clock: MockClock) -> None:
     async with MemoryCluster(5) as cluster, trio.open_nursery() as nursery:
         old = await cluster.wait_leader()
@@ -32,7 +31,6 @@ async def test_no_watcher_misses_an_event_across_a_leader_change(autojump_clock:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_a_client_watch_receives_every_event_across_member_restarts(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, trio.open_nursery() as nursery:
         told: list[bytes] = []
@@ -57,7 +55,6 @@ async def test_a_client_watch_receives_every_event_across_member_restarts(autoju
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_history_is_compacted_on_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for number in range(30):
@@ -85,7 +82,6 @@ async def test_history_is_compacted_on_all_members(autojump_clock: MockClock) ->
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_leases_and_their_keys_match_on_all_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         lease = (await cluster.client.call(m.LeaseGrantRequest(TTL=60))).ID

@@ -26,7 +26,6 @@ async def parts_of(member: MemoryMember, request: m.RangeRequest) -> list[m.Rang
         return [answer.range_response async for answer in answers]
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     "options",
     [

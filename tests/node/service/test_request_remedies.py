@@ -36,7 +36,6 @@ async def split(client, request):
         await client.call(m.TxnRequest(success=[op]))
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("limit", "value", "request_", "advice", "follow"),
     [
@@ -74,7 +73,6 @@ async def test_range_requests_find_the_keys_of_a_large_lease(autojump_clock, mon
         assert [one.key for one in (await cluster.client.get("", prefix=True)).kvs if one.lease == granted.ID] == KEYS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["range", "snapshot"])
 async def test_retrying_a_stream_whose_store_was_replaced(autojump_clock, tmp_path, monkeypatch, kind):
     always_send_snapshots(monkeypatch)
@@ -121,7 +119,6 @@ async def test_enabling_v2_auth_after_creating_root(autojump_clock):
 READ = {"kv": {"read": ["/open"], "write": []}}
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("kind", "created", "change"),
     [

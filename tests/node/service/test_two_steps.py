@@ -99,7 +99,6 @@ async def test_only_common_rpcs_have_a_handler_split_into_begin_and_finish_steps
         ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "who"), [(1, "leader"), (3, "leader"), (3, "follower")])
 async def test_begin_finish_handlers_return_the_same_responses_as_async_handlers(
     autojump_clock: MockClock, size: int, who: str
@@ -148,7 +147,6 @@ async def test_an_invalid_write_is_rejected_before_it_is_proposed(autojump_clock
 # -- calls that would block
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("who", ["root", "alice", "nobody", "forged"])
 async def test_begin_finish_handlers_enforce_the_same_permissions_as_async_handlers(
     autojump_clock: MockClock, who: str
@@ -233,7 +231,6 @@ async def test_beginning_a_put_or_txn_raises_a_would_block_error_near_the_storag
 # -- late errors, and abandoned calls
 
 
-@pytest.mark.slow
 async def test_pending_reads_and_writes_fail_on_an_isolated_leader(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         member = await cluster.wait_leader()

@@ -13,7 +13,6 @@ from trioetcd.node.methods import WatchMessage
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(3))
 async def test_events_stay_in_order_when_the_nonblocking_fast_path_and_the_stream_task_both_send(
     autojump_clock: MockClock, seed: int

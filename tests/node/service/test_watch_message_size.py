@@ -8,7 +8,6 @@ from trioetcd.node.calls import ANYONE
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("from_history", [False, True], ids=["paused", "from history"])
 async def test_a_watch_response_is_at_most_4_mib_unless_a_single_revision_is_larger(
     autojump_clock: object, from_history: bool

@@ -11,7 +11,6 @@ from trioetcd.api import messages as m
 from trioetcd.client import connect
 from trioetcd.testing.cluster import MemoryCluster
 
-pytestmark = pytest.mark.slow(quick_cases=1)
 ROUTES = ["member", "proxy"]
 
 

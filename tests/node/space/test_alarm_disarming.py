@@ -31,7 +31,6 @@ async def remaining_alarms(member):
     return [alarm.memberID for alarm in (await member.client.call(m.AlarmRequest())).alarms]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_manual", [False, True])
 async def test_removing_a_member_disarms_its_quota_alarm_but_not_a_manually_raised_alarm(autojump_clock, is_manual):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
@@ -41,8 +40,6 @@ async def test_removing_a_member_disarms_its_quota_alarm_but_not_a_manually_rais
         assert await remaining_alarms(first) == ([leaving.id] if is_manual else [])
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("reason", [None, "manual", "auto-disarm is off", "the others are full too"])
 @pytest.mark.parametrize("event", ["killed", "isolated"])
 async def test_the_alarm_of_a_member_that_is_down_is_disarmed_unless_there_is_a_reason(autojump_clock, event, reason):
@@ -60,7 +57,6 @@ async def test_the_alarm_of_a_member_that_is_down_is_disarmed_unless_there_is_a_
         assert await remaining_alarms(leader) == ([down.id] if reason else [])
 
 
-@pytest.mark.slow
 async def test_members_that_have_never_reached_the_one_that_is_down_disarm_its_alarm(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, bcrypt_cost=4) as cluster:
         *others, down = cluster.members
@@ -76,7 +72,6 @@ async def test_members_that_have_never_reached_the_one_that_is_down_disarm_its_a
         assert not others[0].parts.machine.alarms.no_space
 
 
-@pytest.mark.slow
 async def test_the_alarm_of_a_running_member_stays_although_only_that_member_is_full(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=10 * QUOTA) as cluster:
         leader = await cluster.wait_leader()
@@ -100,7 +95,6 @@ async def test_the_alarm_is_disarmed_after_a_restart_without_a_quota(autojump_cl
         assert await remaining_alarms(member) == []
 
 
-@pytest.mark.slow
 async def test_the_alarm_of_a_removed_member_stays_while_the_other_members_are_near_their_quota(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA) as cluster:
         first, _, leaving = cluster.members
@@ -119,7 +113,6 @@ async def test_an_alarm_raised_manually_just_after_an_automatic_disarm_stays_act
         assert await remaining_alarms(member) == [member.id]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("event", ["startup", "restart", "exceeded quota"])
 async def test_a_manually_raised_alarm_is_not_disarmed_automatically(autojump_clock, event):
     async with MemoryCluster(1, quota_backend_bytes=QUOTA, snapshot_count=1) as cluster:
@@ -134,7 +127,6 @@ async def test_a_manually_raised_alarm_is_not_disarmed_automatically(autojump_cl
         assert await remaining_alarms(member) == [member.id]
 
 
-@pytest.mark.slow
 async def test_the_alarm_of_a_removed_member_stays_when_auto_disarm_is_off(autojump_clock):
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, quota_alarm_auto_disarm=False) as cluster:
         first, _, leaving = cluster.members

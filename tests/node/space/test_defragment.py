@@ -45,7 +45,6 @@ async def running_defragmenter(machine: StateMachine, durations: list[float]) ->
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("slice_bytes", [500_000, defragment.SLICE_BYTES])
 async def test_defragmentation_frees_compacted_history(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slice_bytes: int
@@ -78,7 +77,6 @@ async def test_defragmentation_frees_compacted_history(
         assert again.store.hash_kv(3001) == hashed
 
 
-@pytest.mark.slow
 async def test_defragmentation_does_not_wait_for_a_compaction_that_starts_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,7 +160,6 @@ async def test_space_left_by_an_interrupted_defragmentation_is_reclaimed_later(
         await member.stop()
 
 
-@pytest.mark.slow
 async def test_repeated_defragmentation_does_not_grow_leveldbs_metadata_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:

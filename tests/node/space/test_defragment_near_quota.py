@@ -11,7 +11,6 @@ from tests.storage.damage import member_on
 from trioetcd.node.space import defragment
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("used_percent", "peak_percent"), [(60, 85), (80, 94)])
 async def test_overwriting_a_fixed_set_of_keys_keeps_the_database_below_95_percent_of_the_quota(
     tmp_path: Path, autojump_clock: MockClock, used_percent: int, peak_percent: int

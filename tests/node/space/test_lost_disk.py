@@ -35,7 +35,6 @@ def delete(path, _):
     shutil.rmtree(path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "lose"),
     [
@@ -61,7 +60,6 @@ async def test_a_member_exits_when_it_loses_a_directory(tmp_path, autojump_clock
             assert await member.client.get_value("key") == b"value"
 
 
-@pytest.mark.slow
 async def test_a_member_may_replace_its_own_files(tmp_path, autojump_clock):
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1, "max_wals": 1, "wal_segment_bytes": 8000}
     async with cluster_on(tmp_path, 3, log := Lines(), **settings) as cluster:
@@ -106,8 +104,6 @@ async def hash_for_peer(cluster, leader):
     await cluster.start_all()  # with the initial corruption check
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("find", [send_snapshot, read, back_up, apply_write, rewrite, hash_for_peer])
 async def test_a_leader_that_finds_damage_hands_over_and_exits(tmp_path, autojump_clock, find):
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1, "initial_corrupt_check": find is hash_for_peer}
@@ -150,7 +146,6 @@ async def test_a_leader_that_finds_damage_hands_over_and_exits(tmp_path, autojum
             await assert_is_voter(cluster, leader)
 
 
-@pytest.mark.slow
 async def test_damage_that_is_found_while_opening_a_snapshot_stops_the_leader(tmp_path, autojump_clock, monkeypatch):
     damage = EngineDamage(tmp_path, "the block with the applied index is damaged")
     async with cluster_on(tmp_path, 3, Lines(), snapshot_count=5, snapshot_catchup_entries=1) as cluster:
@@ -168,7 +163,6 @@ async def test_damage_that_is_found_while_opening_a_snapshot_stops_the_leader(tm
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_failed_leader_serves_neither_clients_nor_snapshots_while_it_hands_over(tmp_path, autojump_clock):
     async with cluster_on(tmp_path, 3, Lines()) as cluster:
         leader = await cluster.wait_leader()

@@ -141,7 +141,6 @@ def alarms(member):
     return member.parts.machine.alarms.get()
 
 
-@pytest.mark.slow
 async def test_full_memory_stops_writes_until_the_printed_remedy_is_followed(autojump_clock, memory, tmp_path):
     log = Log(tmp_path)
     async with MemoryCluster(3, compact_when_full=False, log=log.logger) as cluster:
@@ -169,7 +168,6 @@ async def test_full_memory_stops_writes_until_the_printed_remedy_is_followed(aut
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_store_above_its_quota_starts_and_serves_all_but_new_data(autojump_clock, memory):
     memory.limit_bytes = None
     async with MemoryCluster(1) as cluster:
@@ -190,7 +188,6 @@ async def test_a_store_above_its_quota_starts_and_serves_all_but_new_data(autoju
         await member.client.put("more", "")
 
 
-@pytest.mark.slow
 async def test_compact_when_full_keeps_history_below_the_quota(autojump_clock, memory):
     async with MemoryCluster(1, compact_when_full=True) as cluster:
         for number in range(300):
@@ -201,7 +198,6 @@ async def test_compact_when_full_keeps_history_below_the_quota(autojump_clock, m
         assert not alarms(cluster.members[0])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_an_alarm_ends_when_a_lowered_quota_returns(autojump_clock, memory, restarts):
     """A burst of large requests can lower the quota of a nearly full member for a few seconds."""

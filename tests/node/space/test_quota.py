@@ -167,7 +167,6 @@ def in_transactions(op: m.RequestOp, depth: int) -> m.TxnRequest:
     return txn if depth == 1 else in_transactions(m.RequestOp(request_txn=txn), depth - 1)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("depth", [1, 2, 5])
 async def test_puts_in_nested_transactions_cannot_bypass_the_quota(autojump_clock: object, depth: int) -> None:
     async with MemoryCluster(1, quota_backend_bytes=300_000) as cluster:
@@ -195,7 +194,6 @@ async def test_a_nospace_alarm_for_another_member_blocks_puts_in_nested_transact
             await cluster.client.call(in_transactions(small, 2))
 
 
-@pytest.mark.slow
 async def test_overwriting_keys_and_compacting_never_raises_the_alarm_even_across_restarts(
     autojump_clock: object,
 ) -> None:
@@ -213,7 +211,6 @@ async def test_overwriting_keys_and_compacting_never_raises_the_alarm_even_acros
         assert 70_000 < status.dbSizeInUse < 71_000
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["it was down", "its database lost unsynced writes"])
 async def test_replaying_writes_that_were_compacted_later_does_not_raise_the_alarm(
     autojump_clock: object, cause: str
@@ -241,7 +238,6 @@ async def test_the_quota_is_not_enforced_while_space_usage_is_being_recomputed_a
     assert machine.raised == []
 
 
-@pytest.mark.slow
 async def test_an_over_quota_database_from_an_earlier_release_is_allowed_to_grow_by_half_the_quota(
     autojump_clock: object,
 ) -> None:

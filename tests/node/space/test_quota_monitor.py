@@ -45,7 +45,6 @@ async def test_a_quota_warning_is_logged_once_per_threshold_and_lists_the_larges
         assert "has reached 95%" in warnings()[1]
 
 
-@pytest.mark.slow
 async def test_the_alarm_clears_once_space_is_free(autojump_clock: object) -> None:
     async with MemoryCluster(3, quota_backend_bytes=QUOTA, compact_when_full=False) as cluster:
         with pytest.raises(EtcdError, match="database space exceeded"):
@@ -102,7 +101,6 @@ async def test_the_alarm_stays_after_space_is_freed_if_auto_disarm_is_off(autoju
         assert (await cluster.client.call(m.AlarmRequest())).alarms
 
 
-@pytest.mark.slow
 async def test_sampling_estimates_the_relative_sizes_of_key_prefixes_within_5_percent(autojump_clock: object) -> None:
     async with MemoryCluster(1) as cluster:
         for start in range(0, 12_000, 120):

@@ -26,7 +26,6 @@ from trioetcd.storage.schema import META_QUOTA_CREDIT
 from trioetcd.testing.cluster import MemoryCluster
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("number", "remedy"),
     [
@@ -151,10 +150,9 @@ async def test_freeing_space_for_a_defragmentation(autojump_clock, tmp_path):
             await assert_is_voter(cluster, member)
 
 
-@pytest.mark.long(when=lambda megabytes: megabytes > 16)
 @pytest.mark.parametrize(
     ("megabytes", "live_share", "left_megabytes", "fits"),
-    [(16, 0.7, 12, False), (16, 0.1, 12, True), pytest.param(400, 0.7, 120, True, marks=pytest.mark.slow)],
+    [(16, 0.7, 12, False), (16, 0.1, 12, True), (400, 0.7, 120, True)],
 )
 async def test_an_offline_defragmentation_needs_as_little_space_as_an_online_one(
     autojump_clock, tmp_path, megabytes, live_share, left_megabytes, fits
@@ -204,7 +202,6 @@ async def test_raising_an_extended_quota(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["check the disk for errors", "Check the disk; or", "trioetcd member replace"])
 async def test_the_explanation_of_a_bus_error(autojump_clock, tmp_path, remedy):
     """`tests/process/test_short_table.py` causes the signal itself."""

@@ -23,8 +23,6 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.member import MemoryMember
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(("live_share", "megabytes_max"), [(0, 18), (0.4, 45)])
 async def test_a_rewrite_starts_as_soon_as_it_fits_and_no_sooner(tmp_path, autojump_clock, live_share, megabytes_max):
     with small_disk(tmp_path / "disk") as disk:
@@ -102,7 +100,6 @@ def metrics_of(member):
     return member.view.metrics_text().decode()
 
 
-@pytest.mark.slow
 async def test_low_disk_space_is_logged_and_exported(autojump_clock):
     log, required = Lines(), disk_monitor.DATABASE_RESERVE_BYTES + 4_000_000
     async with MemoryCluster(1, log=log.logger) as cluster:
@@ -127,7 +124,6 @@ async def test_a_separate_wal_disk_needs_space_for_one_segment(tmp_path, autojum
             assert [line["path"] for line in log.having("the disk is almost full")] == [str(wal / "wal")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("live_share", [0, 0.7])
 async def test_an_idle_member_survives_without_a_free_file_descriptor(
     tmp_path, monkeypatch, autojump_clock, live_share
@@ -179,7 +175,6 @@ async def test_a_restart_during_the_same_fault_repeats_the_remedy(autojump_clock
             await member.start()
 
 
-@pytest.mark.slow
 async def test_a_follower_survives_a_snapshot_that_arrives_without_a_free_file_descriptor(tmp_path, autojump_clock):
     async with cluster_on(tmp_path, 3, log := Lines(), snapshot_count=10, snapshot_catchup_entries=2) as cluster:
         leader = await cluster.wait_leader()

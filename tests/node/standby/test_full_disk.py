@@ -81,7 +81,6 @@ async def test_the_resync_finishes_after_the_advice_is_followed(autojump_clock, 
             await pair.wait_equal()
 
 
-@pytest.mark.slow
 async def test_abandoning_a_resync_frees_the_staged_data_without_needing_space(autojump_clock, tmp_path):
     """48 chunks fill LevelDB's memtable three times. If they were stored there, the next write would start a merge."""
     free_bytes, chunks = 24_000_000, [Random(number).randbytes(1 << 20) for number in range(49)]

@@ -7,7 +7,6 @@ from typing import Any
 from unittest.mock import patch
 
 import bcrypt
-import pytest
 import trio
 from trio.testing import MockClock
 
@@ -28,7 +27,6 @@ async def wait_event(cluster: MemoryCluster, member: MemoryMember, path: str, fo
         found.append(json.loads(body) if body else None)
 
 
-@pytest.mark.slow
 async def test_all_members_have_the_same_v2_keys_after_a_restart(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_v2=True) as cluster:
         for number, member in enumerate(cluster.members * 3):
@@ -51,7 +49,6 @@ async def test_all_members_have_the_same_v2_keys_after_a_restart(autojump_clock:
         assert set(followers) == {f"{member.id:x}" for member in cluster.members if member is not leader}
 
 
-@pytest.mark.slow
 async def test_keys_expire_after_their_ttl(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_v2=True) as cluster, trio.open_nursery() as nursery:
         first, *_, last = cluster.members
@@ -67,7 +64,6 @@ async def test_keys_expire_after_their_ttl(autojump_clock: MockClock) -> None:
         await cluster.wait_converged()
 
 
-@pytest.mark.slow
 async def test_installing_a_snapshot_closes_pending_v2_watches(autojump_clock: MockClock) -> None:
     """The member does not know which events the watchers missed."""
     settings: dict[str, Any] = {"snapshot_count": 5, "snapshot_catchup_entries": 2, "enable_v2": True}
@@ -113,7 +109,6 @@ async def test_a_v2_request_without_the_flag_gets_a_404_that_names_it(autojump_c
                 assert response.body == b"404 page not found: start this member with --enable-v2\n"
 
 
-@pytest.mark.slow
 async def test_v2_writes_need_only_a_quorum(
     autojump_clock: MockClock,
 ) -> None:
@@ -125,7 +120,6 @@ async def test_v2_writes_need_only_a_quorum(
         assert (await ask(cluster, first, "PUT", "keys/a", "value=1"))["action"] == "set"
 
 
-@pytest.mark.slow
 async def test_many_v2_watchers_of_one_key_all_receive_the_event(autojump_clock: MockClock) -> None:
     count = 200
     async with MemoryCluster(1, enable_v2=True) as cluster, trio.open_nursery() as nursery:

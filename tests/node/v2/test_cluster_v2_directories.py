@@ -16,7 +16,6 @@ def without_expiration(node: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in node.items() if name != "expiration"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "ttl", "first_event"),
     [
@@ -59,7 +58,6 @@ async def test_a_directory_expires_at_the_ttl_of_its_last_update(autojump_clock:
         assert (await ask(cluster, member, "GET", "keys/d/k"))["errorCode"] == 100
 
 
-@pytest.mark.slow
 async def test_a_member_updates_a_directory_that_it_has_not_applied_yet(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3, enable_v2=True) as cluster:
         leader = await cluster.wait_leader()

@@ -34,7 +34,6 @@ async def force(member):
 # -- members that meet
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("past", [Past.RESTORED, Past.PROMOTED])
 async def test_empty_members_yield_to_a_cluster_whose_ids_do_not_follow_from_its_flags(autojump_clock, tmp_path, past):
     async with MemoryCluster(3, start=False) as cluster:
@@ -52,7 +51,6 @@ async def test_empty_members_yield_to_a_cluster_whose_ids_do_not_follow_from_its
         assert intact.is_running
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", [None, PREVIOUS])
 async def test_former_members_yield_to_members_that_were_added_after_the_force(autojump_clock, release):
     with running_releases(dict.fromkeys(("m1", "m2"), release)):
@@ -70,7 +68,6 @@ async def test_former_members_yield_to_members_that_were_added_after_the_force(a
             assert any(map(is_marked, former))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_written", [False, True])
 async def test_founders_that_elected_a_leader_on_empty_disks_replace_themselves(autojump_clock, has_written):
     async with MemoryCluster(3, auto_replace=True) as cluster:
@@ -100,7 +97,6 @@ async def test_founders_that_elected_a_leader_on_empty_disks_replace_themselves(
             assert not is_marked(member)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("age_seconds", "is_stopped"), [(GUARD_SECONDS - 600, True), (GUARD_SECONDS, False)])
 async def test_a_forced_cluster_guards_a_former_address_for_a_week(autojump_clock, age_seconds, is_stopped):
     async with MemoryCluster(1) as cluster:
@@ -123,7 +119,6 @@ async def test_a_forced_cluster_guards_a_former_address_for_a_week(autojump_cloc
 # -- strangers
 
 
-@pytest.mark.slow
 async def test_both_members_log_that_they_cannot_meet(autojump_clock):
     logs, twin_logs = Logs(), Logs()
     async with logs.cluster(seed=1) as cluster, twin_logs.cluster(seed=2) as twin:
@@ -134,7 +129,6 @@ async def test_both_members_log_that_they_cannot_meet(autojump_clock):
         assert "does not reach it" in twin_logs.of(twin.members[0], NOT_MET)[0]["reason"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{"initial_corrupt_check": True}, {"corrupt_check_interval_seconds": 2.0}], ids=str
 )
@@ -152,7 +146,6 @@ async def test_the_hash_of_a_twin_is_no_sign_of_corruption(autojump_clock, setti
         await restarted.client.put("key", "no alarm")
 
 
-@pytest.mark.slow
 async def test_a_member_whose_own_name_has_just_been_corrected_is_no_copy_of_itself(autojump_clock, monkeypatch):
     async with MemoryCluster(3, seed=1) as cluster, MemoryCluster(3, seed=2) as twin:
         member, dial = cluster.members[0], cluster.network.dial

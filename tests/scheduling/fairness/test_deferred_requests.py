@@ -17,7 +17,6 @@ from trioetcd.scheduling.hangups import HELD_SECONDS
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tcp", [False, True])
 @pytest.mark.parametrize("budget", [1, 50, flows.BUDGET])
 async def test_each_connections_writes_are_applied_in_order_however_its_input_is_split(
@@ -51,7 +50,6 @@ async def test_each_connections_writes_are_applied_in_order_however_its_input_is
             nursery.start_soon(flood, server, seed)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", ["grpc", "json"])
 @pytest.mark.parametrize("hangs_up", [False, True])
 async def test_a_write_that_waited_for_its_turn_is_dropped_if_its_client_has_hung_up(

@@ -50,7 +50,6 @@ async def test_a_websocket_whose_handshake_waited_stays_open(autojump_clock, mon
         assert json.loads(await websocket.get_message())["result"]["created"]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("first", ["a request", "an idle period", "the gRPC preface"])
 async def test_a_connection_does_not_time_out_while_it_waits_for_its_turn(autojump_clock, monkeypatch, first):
     def open_flow(clients, host, open_flow=Clients.open_flow):
@@ -86,7 +85,6 @@ async def test_a_connection_does_not_time_out_while_it_waits_for_its_turn(autoju
             await read_response()
 
 
-@pytest.mark.slow
 async def test_a_call_that_waited_after_it_was_parsed_keeps_its_deadline(autojump_clock, tmp_path):
     async with limited(tmp_path, size=3) as world:
         client = GrpcClient(await world.dial("10.0.0.1"))

@@ -13,7 +13,6 @@ from trioetcd.testing.cluster import MemoryCluster
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 
 
-@pytest.mark.slow
 async def test_a_write_does_not_pass_those_that_wait_behind_large_responses(autojump_clock):
     async with MemoryCluster(1) as cluster, serving(cluster.members[0].view) as server:
         client = await server.client()
@@ -69,7 +68,6 @@ async def test_a_postponed_call_waits_for_a_message_that_waits_for_its_turn(auto
         assert client.answers[put].status == (0, "")
 
 
-@pytest.mark.slow
 async def test_a_postponed_http_request_is_not_cut_short(autojump_clock, little_memory):
     async with client_with_unread_responses() as client:
         put = client.request("PUT", "/v2/keys/k", end=False, content_type="application/x-www-form-urlencoded")
@@ -81,7 +79,6 @@ async def test_a_postponed_http_request_is_not_cut_short(autojump_clock, little_
         assert b'"value":"1234"' in (await client.exchange("GET", "/v2/keys/k")).data
 
 
-@pytest.mark.slow
 async def test_a_postponed_call_whose_reset_waits_for_its_turn_holds_no_memory(
     autojump_clock, little_memory, monkeypatch
 ):

@@ -124,7 +124,6 @@ async def test_an_iteration_stays_short_however_many_clients_are_busy(turns, ite
     assert iterations.order == [*range(200)] * 4
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 async def test_every_step_runs_once_and_in_its_connections_order_while_users_change(turns, iterations, seed):
     random = Random(seed)

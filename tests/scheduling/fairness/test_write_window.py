@@ -83,7 +83,6 @@ async def test_the_members_own_writes_have_no_window(proposals):
     assert writers(take_all(proposals)).total() == 5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 100, 6000])
 async def test_floods_leave_places_in_the_queue_for_a_light_client(proposals, connections):
     for name in range(5):
@@ -101,7 +100,6 @@ async def test_too_many_waiting_bytes_refuse_only_the_clients_that_have_writes_w
     assert (offer(proposals, connect(heavy), 3), offer(proposals, connect(Client("light")), 3)) == (0, 1)
 
 
-@pytest.mark.slow(quick_cases=9)
 @pytest.mark.parametrize("seed", range(20))
 async def test_every_write_is_applied_once_and_in_order_while_leaders_and_users_change(mock_clock, proposals, seed):
     random, term, log = Random(seed), 1, []

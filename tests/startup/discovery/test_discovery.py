@@ -104,7 +104,6 @@ async def test_a_wildcard_peer_certificate_is_accepted_if_any_ptr_record_of_the_
         assert await may_connect_from(certificate, "192.0.2.1") == is_accepted
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_secure_srv_discovery_uses_the_tls_flags_given_on_the_command_line(
     system_dns: Nameserver, tmp_path: Path
@@ -166,7 +165,6 @@ async def test_secure_srv_discovery_returns_only_endpoints_with_trusted_certific
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_cluster_bootstraps_from_srv_records(nameserver: Nameserver, tmp_path: Path) -> None:
     servers = cluster_of("trioetcd", tmp_path, count=2)
     nameserver.records[SRV] = [f"0 0 {server.peer_port} localhost." for server in servers]
@@ -198,7 +196,6 @@ def member_of(registry: Server, token: str, number: int) -> MemberConfig:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.process
 async def test_members_find_each_other_through_a_discovery_token(registry: Server) -> None:
     found: dict[int, MemberConfig] = {}
@@ -220,7 +217,6 @@ async def test_members_find_each_other_through_a_discovery_token(registry: Serve
         await discover(member_of(registry, "t1", 4), log=null_logger())
 
 
-@pytest.mark.slow
 @pytest.mark.process
 async def test_a_waiting_member_forgets_a_registration_that_is_deleted(registry: Server) -> None:
     members, is_waiting = "/_etcd/registry/t3/members/", trio.Event()
@@ -240,7 +236,6 @@ async def test_a_waiting_member_forgets_a_registration_that_is_deleted(registry:
     assert sorted(one.name for one in found.initial_cluster) == ["m1", "m2", "m3"]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.process
 async def test_a_discovery_token_without_a_cluster_size_is_rejected(registry: Server) -> None:
     with pytest.raises(

@@ -112,8 +112,6 @@ main(sys.argv[2:])
 
 
 @pytest.mark.process
-@pytest.mark.slow
-@pytest.mark.long(when=lambda command, has_tls: command != "grpc-proxy" or not has_tls)
 @pytest.mark.parametrize("has_tls", [True, False])
 @pytest.mark.parametrize("command", ["gateway", "grpc-proxy"])
 def test_a_proxy_reaches_discovered_members_with_the_suggested_flag(
@@ -163,7 +161,6 @@ def test_the_cluster_size_is_set_with_the_suggested_command(registry: MemoryServ
     assert discovered(member_of(registry, "a token")) == ["m1"]
 
 
-@pytest.mark.slow
 def test_the_suggested_command_uses_the_certificates_and_the_user_of_the_discovery_flags() -> None:
     with MemoryServer(auth=True, tls="mutual") as registry:
         (user, password), tls = registry.credentials, registry.tls
@@ -208,7 +205,6 @@ def test_members_with_the_same_name_are_renamed_and_use_a_new_token(registry: Me
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_a_member_beyond_the_cluster_size_joins_or_uses_a_new_token(registry: MemoryServer, tmp_path: Path) -> None:
     set_size(member_of(registry, "full"), 1)
     discovery = [f"--discovery-endpoints={registry.endpoints[0]}", "--discovery-token=full"]

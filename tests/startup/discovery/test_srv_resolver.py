@@ -137,12 +137,6 @@ def look_up(command: list[str], scenario: Scenario, folder: Path) -> tuple[bool,
     return ":2391" in errors, [[one for one in server.queries if "_tcp" in one.name] for server in (first, second)]
 
 
-@pytest.mark.slow
-@pytest.mark.long(
-    when=lambda name: (
-        name not in {"malformed lines", "more than 1232 bytes", "slow answers", "slow failures outside the zone"}
-    )
-)
 @pytest.mark.process
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_lookup_sends_the_queries_of_etcd(name: str, tmp_path: Path) -> None:
@@ -186,7 +180,7 @@ async def test_a_start_with_a_silent_server_ends_and_can_be_cancelled(
         (dns.rcode.SERVFAIL, 1),
         (dns.rcode.SERVFAIL, 2),
         (None, 1),
-        pytest.param(None, 2, marks=pytest.mark.slow),
+        (None, 2),
     ],
 )
 async def test_a_server_that_rejects_or_drops_edns_is_asked_without_it(

@@ -32,7 +32,6 @@ def damage_segment(member, position, kind):
     return path
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("kind", ["flip", "zero", "truncate", "unreadable"])
 async def test_a_member_starts_with_a_warning_if_a_segment_before_its_snapshot_is_damaged(autojump_clock, kind):
     log = Lines()

@@ -19,7 +19,6 @@ def forced(member: MemoryMember, *, is_forced: bool = True) -> None:
     member.config = replace(member.config, force_new_cluster=is_forced)
 
 
-@pytest.mark.slow
 async def test_a_sole_surviving_member_forms_a_new_cluster_that_accepts_new_members(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster:
         for number in range(30):
@@ -46,7 +45,6 @@ async def test_a_sole_surviving_member_forms_a_new_cluster_that_accepts_new_memb
         assert (await added.client.get("later")).kvs[0].value == b"2"
 
 
-@pytest.mark.slow
 async def test_force_new_cluster_takes_effect_again_only_after_a_start_without_the_flag(
     autojump_clock: MockClock,
 ) -> None:
@@ -86,7 +84,6 @@ async def test_a_surviving_learner_becomes_the_voter(autojump_clock: MockClock) 
         assert (alone.ID, alone.isLearner) == (learner.id, False)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("place", [0, 2], ids=["the voter survives", "the second learner survives"])
 async def test_force_new_cluster_follows_a_learner_limit_that_only_the_wal_has(
     autojump_clock: MockClock, place: int
@@ -104,7 +101,6 @@ async def test_force_new_cluster_follows_a_learner_limit_that_only_the_wal_has(
         assert (alone.ID, alone.isLearner) == (survivor.id, False)
 
 
-@pytest.mark.slow
 async def test_an_acknowledged_write_survives_force_new_cluster_on_at_least_one_follower(
     autojump_clock: MockClock,
 ) -> None:
@@ -140,7 +136,6 @@ def advertise_name(monkeypatch: pytest.MonkeyPatch, member: MemoryMember, *, add
     configure(member, initial_advertise_peer_urls=(parse_url("http://alias:2380"),))
 
 
-@pytest.mark.slow
 async def test_another_spelling_of_the_registered_url_is_no_move(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,7 +22,6 @@ from trioetcd.testing.cluster import MemoryCluster
 from trioetcd.testing.disk import CrashMode
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("mode", CrashMode)
 async def test_a_copied_member_survives_a_power_failure(autojump_clock, mode):
     async with MemoryCluster(1, snapshot_count=40, wal_segment_bytes=4096) as cluster:
@@ -68,7 +67,6 @@ async def test_tables_certificates_and_a_separate_wal_are_synced(autojump_clock,
         assert syncs.missed(table, *table.parents, key, *key.parents, wal, wal.parent, *wal.iterdir()) == []
 
 
-@pytest.mark.slow
 async def test_copying_again_after_a_failed_sync(autojump_clock, tmp_path, monkeypatch):
     async with cluster_on(tmp_path, 1, Lines()) as cluster:
         member, table = await stopped_with_a_table(cluster)

@@ -3,7 +3,6 @@
 from dataclasses import replace
 from itertools import count
 
-import pytest
 import trio
 
 from tests.harness.mistakes import copy_disk, set_disk
@@ -31,7 +30,6 @@ async def start_until(member, number):
     return operations
 
 
-@pytest.mark.slow
 async def test_a_force_is_not_spent_before_its_removals_are_durable(autojump_clock):
     async with MemoryCluster(3) as cluster:
         survivor = cluster.members[0]
@@ -65,7 +63,6 @@ async def test_a_mark_that_a_force_has_cleared_does_not_return(autojump_clock):
         assert await member.client.get_value(WITNESS) == b"intact"
 
 
-@pytest.mark.slow
 async def test_discarding_bootstrap_entries_never_leaves_a_database_without_its_log(autojump_clock):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)

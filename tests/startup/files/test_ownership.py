@@ -25,7 +25,6 @@ def test_a_new_data_directory_gets_an_ownership_marker(tmp_path: Path) -> None:
     check_owner(filesystem, data_dir, null_logger())
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("mode", CrashMode)
 def test_a_power_loss_while_the_marker_is_written_does_not_prevent_the_next_start(mode: CrashMode) -> None:
     filesystem, data_dir, images = MemoryFileSystem(), Path("/data"), []

@@ -122,9 +122,6 @@ async def interrupt_after_removal(cluster, member, through):
 # -- healing
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda snapshot_count: snapshot_count == 100000)
 @pytest.mark.parametrize("state", ["new", "existing"])
 @pytest.mark.parametrize("snapshot_count", [100_000, 5])
 async def test_every_member_in_turn_replaces_itself(autojump_clock, state, snapshot_count):
@@ -138,7 +135,6 @@ async def test_every_member_in_turn_replaces_itself(autojump_clock, state, snaps
             assert member.parts.machine.members.is_removed(former)
 
 
-@pytest.mark.slow
 async def test_a_member_with_a_wal_directory_replaces_itself(autojump_clock):
     async with healing_cluster() as cluster:
         member = follower(cluster)
@@ -148,7 +144,6 @@ async def test_a_member_with_a_wal_directory_replaces_itself(autojump_clock):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 async def test_clients_never_meet_the_learner(autojump_clock):
     async with healing_cluster(disk_seconds=0.05) as cluster:
         await lose_disk(member := follower(cluster))
@@ -157,14 +152,12 @@ async def test_clients_never_meet_the_learner(autojump_clock):
             await member.client.put("the first request", "succeeds")
 
 
-@pytest.mark.slow
 async def test_a_member_whose_usual_command_is_join_replaces_itself(autojump_clock):
     async with healing_cluster() as cluster:
         await lose_disk(member := follower(cluster))
         await join(cluster, member, cluster.leader())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("second", ["intact", "lagging"])
 async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_itself(autojump_clock, second):
     """It finds no peer, so it writes bootstrap entries. Only the intact member has the last acknowledged write."""
@@ -186,7 +179,6 @@ async def test_an_empty_member_that_boots_first_after_a_power_failure_replaces_i
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_a_founder_replaces_itself_once_it_lists_the_members_that_joined(autojump_clock):
     async with healing_cluster(1) as cluster:
         (founder,) = cluster.members
@@ -199,7 +191,6 @@ async def test_a_founder_replaces_itself_once_it_lists_the_members_that_joined(a
         await assert_is_voter(cluster, founder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_interrupted", [False, True])
 async def test_the_advertised_url_may_be_spelled_differently_than_the_registered_one(autojump_clock, is_interrupted):
     urls = [Url("http", "127.0.0.1", port) for port in (1, 2, 3)]
@@ -220,7 +211,6 @@ async def test_the_advertised_url_may_be_spelled_differently_than_the_registered
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [("m0", "m1"), ("m2",)], ids=["the peers", "the empty member"])
 async def test_a_replacement_works_beside_the_previous_release(autojump_clock, earlier):
     with earlier_members.running_releases(dict.fromkeys(earlier, PREVIOUS)):
@@ -231,7 +221,6 @@ async def test_a_replacement_works_beside_the_previous_release(autojump_clock, e
             await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 async def test_no_credentials_are_needed(autojump_clock):
     async with healing_cluster(bcrypt_cost=4) as cluster:
         for request in (
@@ -248,7 +237,6 @@ async def test_no_credentials_are_needed(autojump_clock):
             assert await client.get_value(WITNESS) == b"intact"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("max_learners", [1, 2])
 async def test_two_of_five_members_replace_themselves_at_once(autojump_clock, max_learners):
     async with healing_cluster(5, max_learners=max_learners) as cluster, supervised_under_writes(cluster) as nursery:
@@ -257,7 +245,6 @@ async def test_two_of_five_members_replace_themselves_at_once(autojump_clock, ma
             nursery.start_soon(member.start)
 
 
-@pytest.mark.slow
 async def test_one_of_five_members_replaces_itself_while_another_is_down(autojump_clock):
     async with healing_cluster(5) as cluster, supervised_under_writes(cluster):
         down, member, *_ = cluster.others(cluster.leader())
@@ -268,7 +255,6 @@ async def test_one_of_five_members_replaces_itself_while_another_is_down(autojum
         await down.start()
 
 
-@pytest.mark.slow
 async def test_two_interrupted_replacements_survive_restarts_and_each_other(autojump_clock):
     async with healing_cluster(5) as cluster:
         leader = cluster.leader()
@@ -284,7 +270,6 @@ async def test_two_interrupted_replacements_survive_restarts_and_each_other(auto
             await cluster.start_all()
 
 
-@pytest.mark.slow
 async def test_a_lost_successor_is_replaced_even_if_the_first_peer_to_respond_does_not_know_it(autojump_clock):
     """The successor has no name yet, but it may have acknowledged entries."""
     async with healing_cluster(5) as cluster, trio.open_nursery() as nursery:
@@ -305,7 +290,6 @@ async def test_a_lost_successor_is_replaced_even_if_the_first_peer_to_respond_do
         assert member.id != added.member.ID
 
 
-@pytest.mark.slow
 async def test_a_learner_is_replaced_by_a_learner(autojump_clock):
     async with healing_cluster() as cluster:
         learner = await cluster.add_member(is_learner=True)
@@ -319,7 +303,6 @@ async def test_a_learner_is_replaced_by_a_learner(autojump_clock):
             assert [one.id for one in listed(learner) if one.is_learner] == [learner.id] != [former]
 
 
-@pytest.mark.slow
 async def test_a_member_that_the_operator_added_starts_as_usual(autojump_clock):
     async with healing_cluster() as cluster:
         added = await cluster.call_member_add(is_learner=True)
@@ -360,8 +343,6 @@ class Steps:
             self.interrupt()
 
 
-@pytest.mark.slow
-@pytest.mark.long
 @pytest.mark.parametrize("fault", ["killed", "loses its disk again", "the leader is killed", "all are killed"])
 async def test_a_replacement_survives_a_fault_at_every_step(autojump_clock, monkeypatch, fault):
     """The number of steps varies, so the enumeration ends after three replacements in a row have had too few."""
@@ -409,8 +390,6 @@ async def replace_with_fault(cluster, monkeypatch, fault, number):
 # -- a removed member stays removed
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda state: state == "existing")
 @pytest.mark.parametrize("state", ["new", "existing"])
 @pytest.mark.parametrize("when", ["before the loss", "after its own removal", "as a learner", "after a replacement"])
 async def test_a_member_that_the_operator_removed_stays_removed(autojump_clock, when, state):
@@ -441,7 +420,6 @@ async def test_a_member_that_the_operator_removed_stays_removed(autojump_clock, 
         await join(cluster, member, leader)
 
 
-@pytest.mark.slow
 async def test_a_vacancy_ends_when_the_operator_fills_it(autojump_clock):
     async with healing_cluster() as cluster:
         leader, member = cluster.leader(), follower(cluster)
@@ -464,8 +442,6 @@ def twin_of(cluster, member):
     return twin
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seen_by: seen_by != "everyone")
 @pytest.mark.parametrize("seen_by", ["everyone", "the twin", "the peers", "the leader", "the leader, one way"])
 async def test_a_former_self_that_still_runs_is_not_replaced(autojump_clock, seen_by):
     async with healing_cluster() as cluster:
@@ -494,8 +470,6 @@ async def test_a_former_self_that_still_runs_is_not_replaced(autojump_clock, see
         await wait_healed(cluster)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda own_peers, token: (own_peers, token) != ("run", "etcd-cluster"))
 @pytest.mark.parametrize("token", ["etcd-cluster", "another"])
 @pytest.mark.parametrize("own_peers", ["run", "start later"])
 async def test_an_empty_member_with_a_stale_name_leaves_a_twin_cluster_alone(autojump_clock, token, own_peers):
@@ -532,7 +506,6 @@ async def test_an_empty_member_with_a_stale_name_leaves_a_twin_cluster_alone(aut
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):
     async with healing_cluster() as cluster:
         leader = cluster.leader()
@@ -542,7 +515,6 @@ async def test_a_refused_join_does_not_remove_the_former_self(autojump_clock):
         assert listed(leader) == before
 
 
-@pytest.mark.slow
 async def test_a_join_that_fails_to_start_leaves_a_learner_that_it_did_not_add(autojump_clock):
     async with healing_cluster() as cluster:
         added = await cluster.call_member_add(is_learner=True)
@@ -552,7 +524,6 @@ async def test_a_join_that_fails_to_start_leaves_a_learner_that_it_did_not_add(a
         assert cluster.leader().parts.machine.members.knows(added.member.ID)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("when", ["before the start", "while it asks its peers"])
 async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monkeypatch, when):
     async with healing_cluster() as cluster:
@@ -578,7 +549,6 @@ async def test_a_process_that_cannot_listen_removes_nobody(autojump_clock, monke
         assert listed(leader) == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "message"),
     [
@@ -622,9 +592,6 @@ async def test_a_process_that_cannot_use_its_directory_removes_nobody(autojump_c
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda size: size == 5)
 @pytest.mark.parametrize(("size", "down"), [(2, 0), (3, 1), (5, 2)])
 async def test_nothing_changes_without_a_quorum(autojump_clock, size, down):
     async with healing_cluster(size) as cluster, trio.open_nursery() as nursery:
@@ -648,7 +615,6 @@ async def test_nothing_changes_without_a_quorum(autojump_clock, size, down):
                 await member.stop()
 
 
-@pytest.mark.slow
 async def test_a_member_that_waits_for_a_quorum_is_alive_but_not_ready(autojump_clock):
     async def probe(path):
         return (await get(cluster.network.host("kubelet"), str(url), path)).status
@@ -667,7 +633,6 @@ async def test_a_member_that_waits_for_a_quorum_is_alive_but_not_ready(autojump_
         assert [await probe(path) for path in ("/livez", "/readyz", "/health")] == [200, 200, 200]
 
 
-@pytest.mark.slow
 async def test_two_empty_members_of_three_wait(autojump_clock):
     async with healing_cluster() as cluster, trio.open_nursery() as nursery:
         leader = cluster.leader()
@@ -682,7 +647,6 @@ async def test_two_empty_members_of_three_wait(autojump_clock):
             await member.stop()
 
 
-@pytest.mark.slow
 async def test_the_former_self_is_kept_until_there_is_room_for_a_learner(autojump_clock):
     async with healing_cluster() as cluster, trio.open_nursery() as nursery:
         leader, member = cluster.leader(), follower(cluster)
@@ -695,7 +659,6 @@ async def test_the_former_self_is_kept_until_there_is_room_for_a_learner(autojum
         await wait_healed(cluster)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["Restart one with that flag", "trioetcd member replace"])
 async def test_the_peers_need_the_flag_too(autojump_clock, remedy):
     async with MemoryCluster(3) as cluster:
@@ -716,7 +679,6 @@ async def test_the_peers_need_the_flag_too(autojump_clock, remedy):
         await assert_is_voter(cluster, member)
 
 
-@pytest.mark.slow
 async def test_a_member_without_the_flag_is_not_replaced(autojump_clock):
     async with healing_cluster() as cluster:
         await lose_disk(member := follower(cluster))
@@ -725,7 +687,6 @@ async def test_a_member_without_the_flag_is_not_replaced(autojump_clock):
         assert cluster.leader().parts.machine.members.knows(member.id)
 
 
-@pytest.mark.slow
 async def test_a_request_affects_only_a_stopped_member_at_its_own_peer_url(autojump_clock):
     async with healing_cluster(5) as cluster:
         leader = cluster.leader()

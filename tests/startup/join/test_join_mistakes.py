@@ -49,7 +49,6 @@ async def test_a_local_peer_url_is_accepted_only_in_a_local_cluster(own, other):
         await join(connect, f"http://{own}:22380", is_new=True)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("error", "attempts_min", "attempts_max"),
     [

@@ -24,7 +24,7 @@ from trioetcd.startup.exchanging import convert_in_place
 from trioetcd.storage.disk.filesystem import OsFileSystem
 from trioetcd.storage.etcd_files.v2_store import newest_snapshot
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 KEYS = [f"key{number}" for number in range(12)]
 FAST = ["--heartbeat-interval=20", "--election-timeout=200"]

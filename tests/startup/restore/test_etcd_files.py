@@ -24,7 +24,7 @@ from trioetcd.storage.etcd_files.bolt_reader import BoltReader
 from trioetcd.storage.etcd_files.state import history_of
 from trioetcd.storage.identity.history import Relation, compare
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 KEYS = 120
 LEASES = (7, 8, 9)
@@ -113,7 +113,6 @@ def new_member(member: Server) -> list[str]:
     ]
 
 
-@pytest.mark.long(ci_cases=1)
 def test_import_includes_writes_that_are_only_in_the_wal(etcd: Server, tmp_path: Path) -> None:
     member = imported(etcd.data_dir, tmp_path)
     with running(member, etcd):
@@ -187,7 +186,6 @@ def v2(server: Server, path: str, body: str | None = None, *, method: str = "GET
         return json.loads(re.sub(rb'"ttl":\d+,', b"", answer.read()))
 
 
-@pytest.mark.long(ci_cases=1)
 def test_snapshots_round_trip_through_etcd(etcd: Server, tmp_path: Path) -> None:
     """An etcd snapshot restores to trioetcd, and a snapshot of that member restores to etcd with etcd's tools."""
     member = imported(etcd.directory / "snapshot", tmp_path / "imported")
@@ -216,7 +214,6 @@ def hash_of_keys(server: Server) -> int:
         return client.call(m.HashKVRequest()).hash
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
 def test_etcd_serves_a_snapshot_that_has_a_gap_in_its_revisions(kind: str, tmp_path: Path) -> None:
     member, restored = lone_member("trioetcd", tmp_path / "member"), lone_member(kind, tmp_path / "restored")

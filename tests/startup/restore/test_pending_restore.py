@@ -14,6 +14,7 @@ import pytest
 from tests.harness.calls import wait_for
 from tests.harness.releases import PREVIOUS, earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, lone_member, running, trioetcd_command
+from tests.harness.tiers import require_root
 from tests.process.client import call, everything, put
 from tests.process.restore_steps import before_each_step, contents, outcome_of, restore
 from tests.process.snapshots import save
@@ -28,7 +29,7 @@ from trioetcd.storage.engine.leveldb import LevelEngine
 from trioetcd.storage.large_deletions import Mark
 from trioetcd.storage.schema import POSITION
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 GAP = 1_000_000_000
 
@@ -191,8 +192,8 @@ def test_the_previous_release_completes_it_and_serves_the_result(member: Server,
             assert state(earlier) == (revision, "saved")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_after_sudo_the_members_user_owns_the_files(snapshot: Path, tmp_path: Path) -> None:
+    require_root()  # to give files away
     os.chown(tmp_path, 12345, 23456)
     assert run("restore", snapshot, "--data-dir", tmp_path).exit_code == 0
     assert {(one.stat().st_uid, one.stat().st_gid) for one in tmp_path.rglob("*")} == {(12345, 23456)}
@@ -299,7 +300,6 @@ def test_a_cluster_that_grew_by_join_is_restored_twice_with_one_command(tmp_path
             assert value == "saved"
 
 
-@pytest.mark.long(when=lambda has_wal_dir: has_wal_dir)
 @pytest.mark.parametrize("has_wal_dir", [False, True])
 def test_a_kill_at_any_step_leaves_the_former_or_the_restored_data(
     member: Server, snapshot: Path, tmp_path: Path, has_wal_dir: bool

@@ -46,7 +46,6 @@ async def test_a_second_restore_from_a_newer_file_serves_no_revision_of_the_firs
             await assert_is_skipped(member, revision)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", range(3))
 async def test_no_member_serves_below_the_floor_that_only_a_forced_one_has(autojump_clock, tmp_path, place):
     async def write_at_once(member):
@@ -70,7 +69,6 @@ async def test_no_member_serves_below_the_floor_that_only_a_forced_one_has(autoj
         assert sorted(revisions) == [2 * GAP + one for one in (2, 3, 4)]
 
 
-@pytest.mark.slow
 async def test_a_member_that_starts_late_still_raises_the_revision(autojump_clock, tmp_path):
     async with MemoryCluster(3) as cluster:
         *early, late = cluster.members
@@ -86,7 +84,6 @@ async def test_a_member_that_starts_late_still_raises_the_revision(autojump_cloc
         assert await put(early[0]) == 2 + 2 * GAP
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("kept", "oldest"), [(2, 21 + GAP), (3, 20 + GAP), (4, 20), (10, 14), (1000, 1)])
 async def test_a_compaction_at_the_current_revision_minus_a_number_keeps_that_many(
     autojump_clock, tmp_path, kept, oldest

@@ -12,7 +12,7 @@ from tests.process.client import call, everything, put
 from tests.process.snapshots import save
 from tests.process.switching import run
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture(scope="module")
@@ -57,10 +57,7 @@ def test_a_directory_with_other_contents_is_accepted(source: Server, tmp_path: P
     restore(source.directory / "one", tmp_path / "member")
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.parametrize(
-    ("odd_file", "token"), [(None, "same"), pytest.param(None, "new", marks=pytest.mark.long), ("one", "same")]
-)
+@pytest.mark.parametrize(("odd_file", "token"), [(None, "same"), (None, "new"), ("one", "same")])
 def test_a_member_that_missed_the_file_names_the_cure(tmp_path: Path, odd_file: str | None, token: str) -> None:
     """A new token gives the restored cluster other IDs, as an earlier change of its members does."""
     odd, *others = servers = cluster_of("trioetcd", tmp_path, count=3)

@@ -14,7 +14,7 @@ from tests.process.client import call, everything, put
 from tests.process.snapshots import save
 from tests.process.switching import run, switched
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 def old_etcd(member: Server) -> Server:
@@ -53,7 +53,6 @@ def refusal_of(member: Server) -> str:
     return member.log_path.read_text()
 
 
-@pytest.mark.long(when=lambda snapshot_count: snapshot_count == 3)
 @pytest.mark.parametrize("snapshot_count", [3, 10_000])
 def test_a_single_member_is_converted(snapshot: Path, tmp_path: Path, snapshot_count: int) -> None:
     member = lone_member("trioetcd", tmp_path, extra=[f"--snapshot-count={snapshot_count}"])
@@ -105,7 +104,6 @@ def test_a_snap_file_from_before_the_restore_does_not_hide_v2_keys(snapshot: Pat
         assert json.load(response)["node"] == written
 
 
-@pytest.mark.long
 def test_a_restored_cluster_is_refused_and_can_be_imported(
     snapshot: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -40,7 +40,6 @@ async def lose_writes(cluster, how, folder, seen=None):
     return kept
 
 
-@pytest.mark.slow
 async def test_no_request_is_served_at_a_lost_revision(autojump_clock, tmp_path, how):
     async with MemoryCluster(3) as cluster:
         kept, client = await lose_writes(cluster, how, tmp_path), cluster.members[0].client
@@ -59,7 +58,6 @@ async def test_no_request_is_served_at_a_lost_revision(autojump_clock, tmp_path,
             assert [event.kv.key async for event in history] == [b"app/kept", b"app/new"]
 
 
-@pytest.mark.slow
 async def test_a_mirror_drops_the_lost_keys_although_the_revision_has_caught_up(autojump_clock, tmp_path, how):
     async with (
         MemoryCluster(3) as cluster,
@@ -80,7 +78,6 @@ async def test_a_mirror_drops_the_lost_keys_although_the_revision_has_caught_up(
         assert sorted(mirror) == ["app/kept", *(f"app/new{number}" for number in range(5))]
 
 
-@pytest.mark.slow
 async def test_a_new_member_learns_of_the_gap(autojump_clock, tmp_path, how):
     async with MemoryCluster(3) as cluster:
         await write_witness(cluster)
@@ -96,8 +93,6 @@ async def test_a_new_member_learns_of_the_gap(autojump_clock, tmp_path, how):
             await new.client.get("app/kept", revision=kept + 1)
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 async def test_a_retention_by_count_ignores_the_skipped_revisions(autojump_clock, tmp_path, how):
     async with MemoryCluster(3) as cluster:
         for _ in range(10):
@@ -109,7 +104,6 @@ async def test_a_retention_by_count_ignores_the_skipped_revisions(autojump_clock
         assert cluster.members[0].parts.machine.store.compact_revision == kept + 1 - 5
 
 
-@pytest.mark.slow
 async def test_a_store_that_fills_the_memory_gets_its_gap_and_recovers(autojump_clock, tmp_path, monkeypatch, how):
     environment_of, memory = MemoryMember._environment, ProcessMemory(2_000_000, None)
     monkeypatch.setattr(

@@ -90,7 +90,6 @@ async def test_an_initial_cluster_that_does_not_match_the_member_name_or_peer_ur
         await check(cluster, own)
 
 
-@pytest.mark.slow
 async def test_the_initial_cluster_flags_are_ignored_after_the_first_start(autojump_clock: MockClock) -> None:
     """Unit files keep their original flags while the membership changes."""
     async with MemoryCluster(3, snapshot_count=5) as cluster:
@@ -113,7 +112,6 @@ async def test_the_initial_cluster_flags_are_ignored_after_the_first_start(autoj
             assert not member.parts.membership.knows(compute_member_id(["http://10.0.9.9:2380"], "etcd-cluster"))
 
 
-@pytest.mark.slow
 async def test_a_changed_cluster_token_is_rejected_after_an_interrupted_first_start(autojump_clock: MockClock) -> None:
     """Cut the power at each disk operation. Until the WAL has its first entry, the cluster has no members."""
     refusals: list[str] = []

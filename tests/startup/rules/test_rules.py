@@ -84,7 +84,6 @@ def test_without_a_meeting_only_its_own_cluster_refuses_a_force(serving, is_refu
     assert stops_force(statement_of("original: a"), statement_of(serving)) == is_refused
 
 
-@pytest.mark.slow
 def test_every_pair_of_statements():
     statements = [(name, one) for name, side in SIDES.items() for one in side.statements()]
     deciding = set()

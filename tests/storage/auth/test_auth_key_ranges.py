@@ -1,6 +1,5 @@
 """Unions of grants match a simple model that checks every key in the range."""
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -31,7 +30,6 @@ def expected(given_grants: list[Grant], kinds: tuple[int, int], start: bytes, ra
     return all(any(holds(*one, key) for one in ranges) for key in asked)
 
 
-@pytest.mark.slow
 @settings(deadline=None, max_examples=500)
 @given(grants, keys, endpoints)
 def test_permissions_cover_a_range_only_if_they_cover_every_key_in_the_range(
@@ -62,7 +60,6 @@ def test_an_empty_set_of_ranges_covers_no_key() -> None:
     assert not KeyRanges([]).covers(b"a", b"")
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(grants, st.sets(keys))
 def test_covers_all_is_true_only_if_every_key_is_covered(granted: list[Grant], some: set[bytes]) -> None:

@@ -218,8 +218,6 @@ class Generator:
         )
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_random_requests_from_random_users_match_the_model(seed: int) -> None:
     chance = random.Random(seed)

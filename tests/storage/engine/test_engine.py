@@ -30,7 +30,6 @@ steps = st.lists(
 )
 
 
-@pytest.mark.slow
 @given(steps=steps, queries=st.lists(ranges, max_size=3))
 @settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
@@ -269,7 +268,6 @@ def test_compaction_reclaims_the_disk_space_of_deleted_keys_still_in_the_memtabl
         assert [key for key, _ in engine.range(b"", None)] == [b"%03d" % number for number in range(95, 100)]
 
 
-@pytest.mark.slow
 def test_the_check_for_missing_sstables_ignores_files_removed_by_a_running_compaction(tmp_path: Path) -> None:
     random = Random(1)
     with closing(LevelEngine.open(tmp_path / "db", create=True)) as engine:

@@ -194,7 +194,6 @@ def test_a_symlink_that_an_earlier_release_renamed_is_discarded(folder: LevelEng
     assert [path.name for path in tmp_path.iterdir()] == ["disk"]
 
 
-@pytest.mark.slow
 def test_a_file_by_file_snapshot_installation_completes_after_a_crash_at_any_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -258,7 +257,6 @@ assert value_in_use(folder) == b"7"
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_snapshot_can_be_installed_on_overlayfs(tmp_path: Path) -> None:
     """The active directories are in the lower overlayfs layer, as when a container image includes a data directory."""

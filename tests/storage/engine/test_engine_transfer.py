@@ -59,7 +59,6 @@ def test_a_transfer_creates_an_exact_copy_of_a_leveldb_database(tmp_path: Path) 
         EngineReceiver(path=tmp_path / "copy")
 
 
-@pytest.mark.slow
 @given(pairs=st.dictionaries(st.binary(max_size=4), st.binary(max_size=100)), piece=st.integers(1, 300))
 @settings(deadline=None)
 def test_arbitrary_data_is_transferred_intact_with_any_chunk_size(pairs: dict[bytes, bytes], piece: int) -> None:

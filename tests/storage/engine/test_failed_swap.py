@@ -19,7 +19,6 @@ from trioetcd.testing.disk import MemoryFileSystem
 from trioetcd.testing.engines import MemoryEngineFolder
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("failing", ["the swap", "the installed engine"])
 async def test_a_failed_directory_fsync_during_snapshot_installation_stops_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, failing: str

@@ -77,7 +77,6 @@ def write_with_snapshot(path: Path, compression: str | None) -> list[bytes]:
     return revived
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("compression", [None, "snappy"])
 def test_deleted_keys_do_not_reappear_in_a_database_from_an_earlier_release(
     tmp_path: Path, compression: str | None
@@ -90,7 +89,6 @@ def test_deleted_keys_do_not_reappear_in_a_database_from_an_earlier_release(
         assert len(list(engine.range(b"", None))) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["log", "table"])
 def test_the_repair_for_reappearing_deleted_keys_keeps_a_value_written_after_the_deletion(
     tmp_path: Path, place: str
@@ -156,7 +154,6 @@ def test_a_flush_starts_no_manual_merge_after_an_interrupted_compaction(tmp_path
         assert engine.get(b"a") == b"new"
 
 
-@pytest.mark.slow
 def test_settle_waits_for_a_merge_that_is_queued_behind_the_work_of_other_databases(tmp_path: Path) -> None:
     """All databases in a process share one background thread, where a flush overtakes a merge that has not started."""
 

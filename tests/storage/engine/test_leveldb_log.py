@@ -65,7 +65,6 @@ def test_opening_an_intact_log_truncates_nothing(tmp_path: Path) -> None:
     assert index_of(tmp_path / "db") == BATCHES - 1
 
 
-@pytest.mark.slow(quick_cases=8)
 @pytest.mark.parametrize("offset", [0, 4096, 30_000, 32_768, 70_000, 149_999])
 @pytest.mark.parametrize("harm", [flip, lambda file, offset: zero(file, offset, 4096)])
 def test_an_unsynced_log_is_truncated_at_the_first_corrupt_batch(

@@ -269,7 +269,6 @@ def test_sustained_writes_start_kernel_writeback_for_sstables_only(
     assert held(tmp_path / "db") == []
 
 
-@pytest.mark.slow
 def test_receiving_a_snapshot_leaves_no_deleted_files_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(1)
     source = MemoryEngine()

@@ -192,15 +192,12 @@ def sectors_of(store: Store) -> Iterator[range]:
     return (range(0, table.stat().st_size, SECTOR_BYTES) for table in tables_of(store.path / "member/db"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("one", PASSES)
 def test_a_table_with_a_zeroed_end_is_never_skipped(one: Pass, store: Store, tmp_path: Path) -> None:
     ends = [(table, offsets.stop - SECTOR_BYTES) for table, offsets in enumerate(sectors_of(store))]
     try_damages(one, store, tmp_path, [Damage(*end, is_zeroed=True) for end in ends])
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda one, is_zeroed: one is not merge or not is_zeroed)
 @pytest.mark.parametrize("is_zeroed", [True, False])
 @pytest.mark.parametrize("one", PASSES)
 def test_damage_to_any_sector_gives_all_data_or_an_error(
@@ -318,7 +315,6 @@ def test_a_start_notices_a_lost_table_that_held_no_keys(tmp_path: Path) -> None:
         StateMachine.open(engine=engine)
 
 
-@pytest.mark.slow
 def test_the_remaining_keys_can_be_salvaged_as_the_manual_says(store: Store, tmp_path: Path) -> None:
     copy = shutil.copytree(store.path, tmp_path / "copy")
     with closing(LevelEngine.open(copy / "member/db", create=False)) as engine:

@@ -17,7 +17,6 @@ def read(path: Path, names: list[bytes]) -> Buckets:
         return {name: list(reader.items(name)) for name in names}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_a_database_round_trips(seed: int, tmp_path: Path) -> None:
     random = Random(seed)

@@ -35,7 +35,6 @@ def relation(copy, source):
     return compare(copy, copy.revision, source)
 
 
-@pytest.mark.slow
 async def test_a_history_continues_through_elections_and_restarts(autojump_clock):
     async with MemoryCluster(3) as cluster:
         copy = await write(cluster.members[0], 3)
@@ -62,7 +61,6 @@ async def test_a_wiped_cluster_with_the_same_flags_and_writes_has_diverged(autoj
         assert (relation(copy, source), shared_revision(copy, 4, source)) == (Relation.DIVERGED, 0)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("event", ["rollback", "force", "restore", "bumped restore"])
 async def test_a_source_continues_only_the_copies_from_before_it_parted(autojump_clock, tmp_path, event):
     async with MemoryCluster(1) as cluster:

@@ -9,7 +9,7 @@ from tests.harness.servers import REPOSITORY
 from tests.harness.tiers import require
 
 
-@pytest.mark.slow
+@pytest.mark.always
 def test_the_storage_stack_matches_its_model():
     require("cc")
     command = [sys.executable, "-m", "tests.storage.model", "--seed=0", "--count=16"]

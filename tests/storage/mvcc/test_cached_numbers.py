@@ -110,7 +110,6 @@ def check_comparison(machine: StateMachine, random: Random) -> None:
         assert do(machine, request)[0].succeeded == expected, request
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("cache_bytes", [10_000, 1_000_000], ids=["evicting", "roomy"])
 @pytest.mark.parametrize("size", [SLICE_SIZE, SliceSize(keys=11, records=4, size_bytes=200)], ids=["whole", "sliced"])
 def test_results_match_the_engine_across_writes_and_changes_of_history(size: SliceSize, cache_bytes: int) -> None:

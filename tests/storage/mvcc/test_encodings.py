@@ -15,7 +15,6 @@ NUMBERS = (1, 127, 128, 16_383, 16_384, 2**31, 2**63 - 1)
 SIZES = (0, 1, 127, 128, 300, 20_000)
 
 
-@pytest.mark.slow(quick_cases=40)
 @pytest.mark.parametrize("seed", range(200))
 def test_encoding_a_stored_record_directly_matches_the_protobuf_and_json_codecs(seed: int) -> None:
     random = Random(f"{seed} encodings")

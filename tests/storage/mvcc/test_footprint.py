@@ -23,7 +23,6 @@ def traced():
     tracemalloc.stop()
 
 
-@pytest.mark.slow
 def test_a_compaction_frees_what_was_predicted_and_a_restart_has_the_same_estimate():
     random, machine = Random(1), StateMachine.open(engine=MemoryEngine())
     store, footprint = machine.store, machine.store.index.footprint
@@ -65,7 +64,6 @@ def test_a_compaction_does_not_copy_the_revisions_that_it_keeps(request):
     assert traced()[1] < 3 * 8 * 2000
 
 
-@pytest.mark.slow
 def test_a_compaction_spreads_the_rebuilding_of_shards_evenly(monkeypatch):
     """With millions of keys, rebuilding many shards in consecutive slices would cause an election."""
     keys = [b"%016x" % number for number in range(100_000)]
@@ -79,7 +77,6 @@ def test_a_compaction_spreads_the_rebuilding_of_shards_evenly(monkeypatch):
         assert 0 < sum(map(len, rebuilt)) < 20 * 500
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("main", [2, 2_000_000_000])
 @pytest.mark.parametrize("is_loaded", [False, True])
 def test_a_deletion_takes_no_memory_in_the_index(is_loaded, main, traced):

@@ -2,13 +2,10 @@
 
 import tracemalloc
 
-import pytest
-
 from trioetcd.storage.mvcc.index import KeyIndex
 from trioetcd.storage.mvcc.revision import MAIN_SHIFT, TOMBSTONE
 
 
-@pytest.mark.slow
 def test_compacting_deleted_keys_releases_their_memory_and_keeps_the_other_keys():
     keys = [b"%06d" % number for number in range(30_000)]
     tracemalloc.start()

@@ -54,7 +54,6 @@ class CountingCache(RecordCache):
         return self.reads - before
 
 
-@pytest.mark.slow
 def test_a_repeated_list_reads_only_its_new_revisions() -> None:
     cache, revs = CountingCache(), [*range(2_000)]
     assert [cache.misses_of_list(revs), cache.misses_of_list(revs)] == [2_000, 0]
@@ -85,7 +84,6 @@ def test_single_keys_regain_the_space_of_a_list() -> None:
     assert [cache.misses_of_keys(keys) for _ in range(2)] == [1_900, 0]
 
 
-@pytest.mark.slow
 def test_lists_and_single_keys_together_stay_within_the_limit() -> None:
     random = Random(1)
     tracemalloc.start()

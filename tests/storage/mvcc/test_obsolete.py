@@ -16,7 +16,6 @@ def records(reader: Reader) -> list[tuple[bytes, bytes]]:
     return list(reader.range(b"r", b"s"))
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_lazy_and_immediate_deletion_of_compacted_records_give_the_same_state(seed: int) -> None:
     random, engine = Random(seed), MemoryEngine()

@@ -12,7 +12,6 @@ points = st.sampled_from([b"", b"a", b"b", b"c"])
 ranges = st.tuples(points, st.none() | points)
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(ranges, st.integers(0, 1)), max_size=100), st.data())
 def test_lookups_match_a_linear_search(

@@ -20,12 +20,8 @@ from trioetcd.storage.mvcc.reader import StoredKvs, read_range
 from trioetcd.storage.mvcc.txn import read_txn
 
 
-@pytest.mark.long(ci_cases=2)
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("followed_max", [0, 10_000])
 @pytest.mark.parametrize("seed", range(8))
-@pytest.mark.slow(unless={"seed": 0})
-@pytest.mark.long(when=lambda seed: seed > 2)
 def test_incremental_range_reads_match_a_reference_model(
     seed: int, followed_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -54,7 +54,6 @@ def test_a_hash_notices_each_missing_record(seed: int) -> None:
     assert machine.store.hash_kv() == expected
 
 
-@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("limit", [1, 1000])
 @pytest.mark.parametrize("seed", range(6))
 def test_a_watch_notices_each_missing_record(seed: int, limit: int) -> None:

@@ -33,7 +33,6 @@ def test_compaction_updates_the_size_in_use_without_reading_records(monkeypatch,
     assert machine.used_bytes == sum(map(len, kept))
 
 
-@pytest.mark.slow
 def test_the_record_size_index_frees_memory_when_entries_are_removed() -> None:
     random = Random(1)
     added = [(revision(2**60 + main, sub), random.randrange(9999)) for main in range(2000) for sub in range(10)]

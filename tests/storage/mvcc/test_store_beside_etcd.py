@@ -225,7 +225,6 @@ def plain(answer: object) -> object:
     return replace(answer, header=m.ResponseHeader(revision=header.revision))  # type: ignore[type-var]  # a message
 
 
-@pytest.mark.slow
 def test_responses_and_hashes_match_etcd(etcd: Etcd) -> None:
     """Compare responses and hashes over one long history, before and after compactions."""
     ours, generator = Ours(), Generator(seed=20)

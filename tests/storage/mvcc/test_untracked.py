@@ -29,7 +29,6 @@ def test_a_key_index_filled_key_by_key_is_not_tracked_by_the_gc() -> None:
     assert tracked_lists() - before <= 2 * few
 
 
-@pytest.mark.slow
 def test_a_bulk_loaded_key_index_is_not_tracked_by_the_gc() -> None:
     records = [(b"%05d" % (number % 50_000), number << 33) for number in range(1, 150_001)]
     before = tracked_lists()

@@ -371,7 +371,6 @@ class Reader:
 
 @settings(max_examples=300, deadline=None)
 @given(steps)
-@pytest.mark.slow
 def test_watch_guarantees_hold_with_slow_readers_and_compactions(plan: list[tuple[object, ...]]) -> None:
     world = World()
     readers = [Reader(world) for _ in range(3)]

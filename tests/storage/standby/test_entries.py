@@ -69,7 +69,6 @@ def random_request(random: Random, machine: StateMachine) -> StandbyRequest:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_random_requests_never_stop_a_member(seed: int) -> None:
     random, engine = Random(seed), MemoryEngine()

@@ -1,4 +1,4 @@
-"""A few seeds of the state machine model. `python -m tests.storage.state_model` runs many more."""
+"""A few seeds of the state machine model. `tests/simulation/test_models.py` runs others."""
 
 from collections import Counter
 from pkgutil import resolve_name
@@ -8,7 +8,7 @@ import pytest
 from tests.storage.state_model.scenario import LIMITS, run_seed
 
 
-@pytest.mark.slow
+@pytest.mark.always
 def test_the_state_machine_matches_its_model():
     reached = sum(map(run_seed, range(20)), Counter())
     states = ("pending deletion", "sliced response", "watch events", "watcher compacted", "restart", "install")
@@ -16,7 +16,6 @@ def test_the_state_machine_matches_its_model():
     assert [state for state in states if not reached[state]] == []
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("seed", range(20, 28))
 def test_a_quick_sample_of_other_seeds_matches_the_model(seed):
     assert run_seed(seed)

@@ -81,7 +81,6 @@ def any_directory_update(chance: random.Random) -> V2DirectoryUpdate:
     return V2DirectoryUpdate(other.path, other.expiration, START, refresh=chance.random() < 0.5)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_store_survives_a_restart(seed: int, engine: MemoryEngine, machine: StateMachine) -> None:
     chance = random.Random(seed)
@@ -155,7 +154,6 @@ def test_a_directory_listing_in_progress_does_not_see_later_writes(machine: Stat
     assert whole(machine.v2) != before
 
 
-@pytest.mark.slow
 def test_a_key_nested_5000_levels_deep_can_be_written_listed_and_deleted(machine: StateMachine) -> None:
     path = "/d" * 5_000
     do(machine, put(path, "deep"))
@@ -193,7 +191,6 @@ def test_keys_expire_in_batches_of_1000(machine: StateMachine) -> None:
     assert machine.v2.counts["expireCount"] == 1_500
 
 
-@pytest.mark.slow
 def test_a_watcher_is_dropped_when_too_many_events_are_unread(machine: StateMachine) -> None:
     store = machine.v2
     slow = store.watch(b"/1", recursive=True, stream=True, since=0, wake=lambda: None)

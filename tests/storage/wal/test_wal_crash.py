@@ -152,7 +152,6 @@ def as_read(state: State, start: int) -> tuple[HardState, list[Entry]]:
     return state.hard_state, [entry for entry in state.entries if entry.index > start]
 
 
-@pytest.mark.slow
 def test_a_crash_at_any_operation_is_recoverable_and_loses_no_synced_entry(images: list[Image]) -> None:
     assert len(images) > 80
     opens = 0
@@ -198,7 +197,6 @@ def test_the_crash_test_harness_detects_a_skipped_fsync(disk: type[MemoryFileSys
         check(image, fs, case)
 
 
-@pytest.mark.slow
 def test_the_log_survives_a_second_crash_during_recovery(images: list[Image]) -> None:
     for image in images[8::7]:
         for case, fs in crashed(image):
@@ -267,7 +265,6 @@ def test_a_record_torn_at_any_byte_is_truncated() -> None:
             assert expected == (contents.torn.offset if contents.torn else None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost_sector", [0, 1, 2])
 @pytest.mark.parametrize("offset", [304, 496], ids=["header in one sector", "header in two sectors"])
 def test_erasing_a_torn_record_can_itself_be_torn_at_any_byte(offset: int, lost_sector: int) -> None:
@@ -303,7 +300,6 @@ def test_erasing_a_torn_record_can_itself_be_torn_at_any_byte(offset: int, lost_
     assert not any(fs.content(path)[offset:])
 
 
-@pytest.mark.slow
 def test_every_bit_flip_is_reported_as_corruption_unless_it_is_past_the_last_record() -> None:
     fs, path, states, ends = small_log()
     last = as_read(states[-1], 0)
@@ -351,7 +347,6 @@ def test_a_huge_record_length_is_rejected_by_the_header_checksum() -> None:
         opened(fs)
 
 
-@pytest.mark.slow
 def test_the_wal_matches_its_model_through_random_writes_and_faults() -> None:
     steps = sum(map(wal_model.run_seed, range(20)), Counter())
     outcomes = {"page served", "gap refused", "purged refused", "damage refused"}

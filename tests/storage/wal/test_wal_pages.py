@@ -9,7 +9,6 @@ from trioetcd.storage.wal import WalIndex, WriteAheadLog
 from trioetcd.testing.disk import MemoryFileSystem
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("per_record", [8, 1000])
 def test_a_large_record_does_not_pull_many_small_entries_into_its_page(per_record):
     fs, directory = MemoryFileSystem(), Path("/wal")

@@ -1,6 +1,5 @@
 """Compare the WAL, its index and the snapshot files with a model, through writes, crashes, failed syncs and damage."""
 
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -9,7 +8,6 @@ from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
 
-from tests.harness.seeds import run_seeds
 from trioetcd.raft.types import ConfState, Entry, EntryType, HardState, SnapshotMetadata
 from trioetcd.storage.disk.filesystem import DiskFailure
 from trioetcd.storage.snapshots import SnapshotFiles
@@ -328,7 +326,3 @@ def _contents(fs: MemoryFileSystem) -> dict[Path, bytes]:
 def _describe(state: State) -> str:
     entries = [(entry.index, entry.term) for entry in state.as_recovered().entries]
     return f"{tuple(state.hard_state)}, snapshot {state.snapshot[:2]}, entries {entries}"
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

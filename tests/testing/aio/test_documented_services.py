@@ -12,7 +12,7 @@ import uvicorn
 from tests.harness.servers import REPOSITORY
 from trioetcd.api import messages as m
 
-pytestmark = [pytest.mark.slow, pytest.mark.etcd(size=1)]
+pytestmark = pytest.mark.etcd(size=1)
 
 PAGE = (REPOSITORY / "docs/FRAMEWORKS.md").read_text()
 FILES = dict(re.findall(r"^```python frameworks\n# (\S+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL))
@@ -60,7 +60,6 @@ async def roll(etcd, main, call):
         return (await client.call(m.LeaseLeasesRequest())).leases
 
 
-@pytest.mark.long(when=lambda etcd_seed: etcd_seed > 0)
 @pytest.mark.etcd_seeds(12)
 async def test_every_call_to_a_registered_replica_succeeds(virtual_etcd_aio):
     async def call(client, http, number):
@@ -89,7 +88,6 @@ async def test_a_block_around_serve_leaves_the_key_behind(virtual_etcd_aio):
         assert (await client.get("services/web/a")).count == 1
 
 
-@pytest.mark.long(when=lambda etcd_seed: etcd_seed > 0)
 @pytest.mark.etcd_seeds(3)
 @pytest.mark.parametrize(("name", "path"), [("service.py", "greeting"), ("live_config.py", "greet/world")])
 async def test_a_service_stops_cleanly_and_one_replica_always_responds(name, path, virtual_etcd_aio):

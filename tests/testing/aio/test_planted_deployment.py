@@ -7,8 +7,6 @@ from tests.testing.aio.planted_deployment import BUGS, deploy
 from tests.testing.planted_programs import Violation
 from trioetcd.testing import AioVirtualEtcd
 
-pytestmark = pytest.mark.slow
-
 
 def run(bug, seed, *kinds, env=None):
     etcd = AioVirtualEtcd(seed=seed)
@@ -23,14 +21,12 @@ def finds_bug(bug, seed):
     return False
 
 
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_first_bug_needs_a_graceful_shutdown(seed):
     others = ("kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "freeze", "crash")
     assert run("early_position", seed, *others, "compact") > 0
 
 
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_second_bug_needs_distinct_names(seed):
     assert run("key_per_host", seed, env={"HOSTNAME": "laptop"}) > 0
@@ -41,7 +37,6 @@ def test_some_seed_finds_the_bug(bug):
     assert any(finds_bug(bug, seed) for seed in range(20))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_quarter_of_the_seeds_find_the_bug(bug):
     seeds = [seed for seed in range(20) if finds_bug(bug, seed)]
@@ -49,7 +44,6 @@ def test_a_quarter_of_the_seeds_find_the_bug(bug):
     assert len(seeds) >= 5
 
 
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_service_passes_and_makes_progress(seed):
     assert run(None, seed) > 0

@@ -7,7 +7,7 @@ from tests.testing.aio.planted_replicas import CALLS, PROGRAMS
 from tests.testing.planted_programs import Violation
 from trioetcd.testing.aio_virtual import AioVirtualEtcd
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("call", CALLS), pytest.mark.parametrize("program", PROGRAMS)]
+pytestmark = [pytest.mark.parametrize("call", CALLS), pytest.mark.parametrize("program", PROGRAMS)]
 
 OTHER_FAULTS = ("kill", "pause", "partition", "pause_client", "cut_connections", "lose_response", "compact")
 
@@ -25,27 +25,21 @@ def finds_bug(program, call, seed):
     return False
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_other_faults_do_not_show_the_bug(program, call, seed):
     assert run(program, call, seed, *OTHER_FAULTS, is_fixed=False) > 0
 
 
-@pytest.mark.long(ci_cases=3)
 def test_some_seed_finds_the_bug(program, call):
     assert any(finds_bug(program, call, seed) for seed in range(20))
 
 
-@pytest.mark.long
 def test_a_quarter_of_the_seeds_find_the_bug(program, call):
     seeds = [seed for seed in range(20) if finds_bug(program, call, seed)]
     print(f"{program.__name__}, {call}: {len(seeds)} of 20 seeds: {seeds}")  # noqa: T201 # `pytest -rP` shows the margin
     assert len(seeds) >= 5
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", [0, 1, *drawn_seeds()])
 def test_the_corrected_program_passes_and_makes_progress(program, call, seed):
     assert run(program, call, seed, is_fixed=True) > 0

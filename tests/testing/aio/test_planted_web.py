@@ -10,8 +10,6 @@ import pytest
 from tests.testing.aio.quotes_deployment import deploy
 from trioetcd.testing import AioVirtualEtcd
 
-pytestmark = pytest.mark.slow
-
 BUGS = {
     "deregisters after closing its port": {
         "            async with announced(client):\n    ": "",
@@ -45,13 +43,11 @@ def finds_bug(bug, seed):
     return bug.startswith("deregisters") and bool(refused)
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("bug", BUGS)
 def test_some_seed_finds_the_bug(bug):
     assert any(finds_bug(bug, seed) for seed in range(20))
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_quarter_of_the_seeds_find_the_bug(bug):
@@ -60,7 +56,6 @@ def test_a_quarter_of_the_seeds_find_the_bug(bug):
     assert len(seeds) >= 5
 
 
-@pytest.mark.long(when=lambda seed: seed > 1)
 @pytest.mark.parametrize("seed", range(100))
 def test_the_correct_service_passes_and_makes_progress(seed):
     served, refused = run(None, seed)

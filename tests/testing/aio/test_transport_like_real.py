@@ -283,7 +283,6 @@ async def a_socket_that_is_connected_and_then_closed():
         return await ended(theirs)
 
 
-@pytest.mark.slow(quick_cases=7)
 @pytest.mark.parametrize(("main", "expected"), SCENARIOS)
 def test_a_scenario_ends_as_on_a_real_loop(main, expected):
     assert asyncio.run(main()) == expected
@@ -291,7 +290,6 @@ def test_a_scenario_ends_as_on_a_real_loop(main, expected):
         assert simulated(main, latency, seed) == expected
 
 
-@pytest.mark.slow(unless={"seed": 0})
 @pytest.mark.parametrize("seed", range(10))
 def test_random_traffic_in_both_directions_arrives_intact(seed):
     async def talk(name, reader, writer):

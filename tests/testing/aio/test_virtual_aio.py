@@ -35,7 +35,6 @@ def now():
     return asyncio.get_running_loop().time()
 
 
-@pytest.mark.slow(unless={"form": "plain"})
 @pytest.mark.parametrize("form", ["plain", "environment", "https", "login", "json", "auto", "proxy"])
 def test_a_programs_own_connect_reaches_the_cluster(form, addresses, monkeypatch):
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", addresses[0])
@@ -59,7 +58,6 @@ def test_a_programs_own_connect_reaches_the_cluster(form, addresses, monkeypatch
     assert etcd.run(main) == b"v"
 
 
-@pytest.mark.slow
 async def test_each_address_keeps_its_own_member(virtual_etcd_aio, addresses):
     answers = []
     for address in [*addresses, addresses[1], virtual_etcd_aio.endpoints[2]]:
@@ -68,7 +66,6 @@ async def test_each_address_keeps_its_own_member(virtual_etcd_aio, addresses):
     assert answers == [virtual_etcd_aio.member(number).id for number in (0, 1, 2, 1, 2)]
 
 
-@pytest.mark.slow
 async def test_requests_take_virtual_time_and_leases_expire_on_the_loops_clock(virtual_etcd_aio):
     async with virtual_etcd_aio.connect() as client, client.watch("k") as watch:
         began = now()
@@ -79,7 +76,6 @@ async def test_requests_take_virtual_time_and_leases_expire_on_the_loops_clock(v
         assert 5 <= now() - began < 6
 
 
-@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 @pytest.mark.parametrize("is_calling", [False, True])
 async def test_a_lost_lock_interrupts_its_block(virtual_etcd_aio, is_calling):
@@ -96,7 +92,6 @@ async def test_a_lost_lock_interrupts_its_block(virtual_etcd_aio, is_calling):
         await virtual_etcd_aio.resume(0)
 
 
-@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 async def test_a_call_in_a_block_that_is_still_exiting_waits_for_the_simulation(virtual_etcd_aio):
     """The real client blocks its thread for this moment, which here would stop the cluster too."""
@@ -119,7 +114,6 @@ async def test_a_call_in_a_block_that_is_still_exiting_waits_for_the_simulation(
         await hold()
 
 
-@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 async def test_a_test_may_close_its_client_under_its_tasks(virtual_etcd_aio):
     async def hold():
@@ -145,7 +139,6 @@ async def test_a_test_may_close_its_client_under_its_tasks(virtual_etcd_aio):
         client.runner.thread.run_soon(print)
 
 
-@pytest.mark.slow
 async def test_faults_and_their_errors_reach_the_test(virtual_etcd_aio, caplog):
     etcd = virtual_etcd_aio
     caplog.set_level(logging.INFO, "trioetcd.client")
@@ -163,7 +156,6 @@ async def test_faults_and_their_errors_reach_the_test(virtual_etcd_aio, caplog):
     assert len(etcd.endpoints) == 4
 
 
-@pytest.mark.slow
 @pytest.mark.etcd(size=1)
 async def test_random_faults_is_a_block_that_passes_errors_on(virtual_etcd_aio):
     with pytest.raises(KeyError):
@@ -199,7 +191,6 @@ async def use_async(connect, address):
         await client.get("k")
 
 
-@pytest.mark.slow(unless={"kind": "blocking"})
 @pytest.mark.parametrize("kind", ["blocking", "blocking in a thread", "asyncio in a thread", "trio in a thread"])
 def test_a_client_on_real_time_fails_the_run_even_if_the_program_catches_errors(kind, addresses):
     async def main():
@@ -217,7 +208,6 @@ def test_a_client_on_real_time_fails_the_run_even_if_the_program_catches_errors(
         AioVirtualEtcd(1).run(main)
 
 
-@pytest.mark.slow
 def test_a_call_of_an_earlier_client_is_refused_without_harming_it(etcd, monkeypatch):
     async def call():
         client.put("k", "v")

@@ -34,8 +34,6 @@ async def worker():
         yield http
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda etcd_seed: etcd_seed > 1)
 @pytest.mark.etcd_seeds(20)
 async def test_the_service_keeps_its_promises_under_random_faults(virtual_etcd_aio, monkeypatch):
     etcd, now, statuses = virtual_etcd_aio, asyncio.get_running_loop().time, []

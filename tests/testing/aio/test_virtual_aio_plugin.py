@@ -67,9 +67,6 @@ PLUGINS = {
 }
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda order: order == 1)
 @pytest.mark.parametrize("order", [1, -1], ids=["first", "last"])
 @pytest.mark.parametrize("mode", ["strict", "auto"])
 @pytest.mark.parametrize("plugin", PLUGINS)
@@ -128,7 +125,6 @@ async def test_trio_client({aio}):
 """
 
 
-@pytest.mark.slow
 def test_the_wrong_library_names_the_right_fixture(tmp_path):
     (tmp_path / "test_wrong.py").write_text(MISUSED.format(trio="virtual_etcd", aio="virtual_etcd_aio"))
     (tmp_path / "test_right.py").write_text(MISUSED.format(trio="virtual_etcd_aio", aio="virtual_etcd"))
@@ -228,7 +224,6 @@ EXPLANATIONS = {
 }
 
 
-@pytest.mark.slow
 def test_each_failure_is_explained_and_leaves_later_tests_working(tmp_path):
     (tmp_path / "test_app.py").write_text(FAILING)
     output = run_pytest(tmp_path, OURS, "-ppytest_asyncio.plugin", "-ppytest_timeout", "--etcd-seed=5")
@@ -292,8 +287,6 @@ async def test_trace(virtual_etcd_aio, etcd_seed):
 """
 
 
-@pytest.mark.slow(unless={"seeds": 1})  # so that `python -m tests python VERSION` runs it on each version
-@pytest.mark.long(when=lambda seeds: seeds > 1)
 @pytest.mark.parametrize("seeds", [1, 3])
 def test_a_seed_gives_the_same_trace_with_any_hash_seed_and_after_any_other_tests(seeds, tmp_path):
     (tmp_path / "test_app.py").write_text(TRACED)
@@ -307,8 +300,6 @@ def test_a_seed_gives_the_same_trace_with_any_hash_seed_and_after_any_other_test
     assert (tmp_path / f"2-{last}.trace").read_text() == traces[last]
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize(("release", "passed"), [("1.5.0", 14), ("1.6.0", 34)])
 def test_the_tests_in_an_earlier_manual_pass_unchanged(release, passed, tmp_path):
     pages = [f"{RELEASES[release]}:{page}" for page in ("README.md", "docs/PYTEST.md")]

@@ -104,7 +104,6 @@ def test_a_file_is_applied_once_and_a_dry_run_only_prints(shell: Shell):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
 def test_files_are_applied_to_real_etcd(tmp_path: Path, kind: str):
     if kind == "newest-etcd":
@@ -136,7 +135,6 @@ def test_files_are_applied_to_real_etcd(tmp_path: Path, kind: str):
         assert [shell.can_log_in(login) for login in ("web:second", "web:")] == [False, False]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("line", "problem"),
     [
@@ -195,7 +193,6 @@ def test_pruning_needs_a_file_that_is_complete(shell: Shell):
         ("roles: {app: []}\nusers:\n  web:\n    roles: @", "[]", "user web: revoke role app"),
     ],
 )
-@pytest.mark.slow
 def test_pruning_refuses_a_null_section_that_would_delete_something(shell: Shell, text: str, empty: str, change: str):
     shell.apply(FILE)
     revision = shell.revision()
@@ -246,7 +243,6 @@ def test_a_jwt_or_a_certificate_names_the_caller(tmp_path: Path):
     assert name(certificate=certificate, token=token) == "ada"
 
 
-@pytest.mark.slow
 def test_passwords_change_only_on_request_and_the_callers_changes_last(shell: Shell):
     shell.secure("ada")
     shell.secret.write_text("second\r\n", encoding="utf-16")
@@ -257,7 +253,6 @@ def test_passwords_change_only_on_request_and_the_callers_changes_last(shell: Sh
     assert shell.apply(ADMINS, "--update-passwords --user ada:second").stdout == ""
 
 
-@pytest.mark.slow
 def test_a_user_can_lose_its_password_but_must_be_deleted_to_get_one(shell: Shell):
     shell.secure()
     shell.apply(FILE)
@@ -276,7 +271,6 @@ def test_the_caller_cannot_remove_the_password_on_which_its_login_depends(shell:
     assert shell.apply(text, "--update-passwords --user ada:first").stdout == "user root: remove the password\n"
 
 
-@pytest.mark.slow
 def test_a_token_without_a_name_cannot_remove_the_password_of_anyone_with_the_root_role(tmp_path: Path):
     with MemoryServer() as server:
         (shell := Shell(server.endpoints[0], tmp_path)).secure()
@@ -290,7 +284,6 @@ def test_a_token_without_a_name_cannot_remove_the_password_of_anyone_with_the_ro
         assert [shell.can_log_in(login) for login in ("root:first", "web:first")] == [True, False]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", ["", "-w json"])
 def test_an_export_keeps_unusual_names_and_cannot_control_a_terminal(shell: Shell, options: str):
     names = [

@@ -72,8 +72,6 @@ async def reset(world, state: AuthState, history: list) -> None:
             await world.root.call(request)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 0)
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_run_that_is_interrupted_at_any_request_is_safe_and_is_completed(autojump_clock, monkeypatch, seed):
     random, prunes, updates = Random(seed), seed & 1, seed & 2
@@ -133,7 +131,6 @@ def random_case(random: Random, folder: Path) -> tuple[AuthState, dict, Accounts
     return state, file, Accounts(parsed.roles, {name: frozenset(user.roles) for name, user in parsed.users.items()})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first_seed", range(0, 1000, 100))
 def test_every_step_of_a_plan_is_safe(tmp_path, first_seed):
     """Without a cluster, this covers many more states. A hash is the password itself here."""
@@ -158,7 +155,6 @@ def test_every_step_of_a_plan_is_safe(tmp_path, first_seed):
         assert plan(accounts_of(state), new, {}, None) == [], seed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("changed", ["permissions", "memberships"])
 def test_a_change_of_one_kind_interrupts_no_access_that_both_states_give(tmp_path, changed):
     checked = 0

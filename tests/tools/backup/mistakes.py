@@ -1,7 +1,5 @@
 """Operator mistakes around a backup in a bucket: restarts, duplicates, and a wiped, restored or forced source.
 
-    python -m tests.tools.backup.mistakes --seed 100 --count 20
-
 Each write stores a unique token, so a restored state names its place in the tree of all histories. The real commands
 must keep three rules:
 
@@ -11,7 +9,6 @@ must keep three rules:
 """
 
 import re
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -23,7 +20,6 @@ from random import Random
 import pytest
 import trio
 
-from tests.harness.seeds import run_seeds
 from tests.tools.backup.backups import Backups
 from tests.tools.standby.rig import Pair, open_pair, save_snapshot, start_from
 from trioetcd.api import messages as m
@@ -216,7 +212,3 @@ def run_seed(seed: int) -> Counter[str]:
     ):
         simulate(run, Path(folder), patch, seed=seed)
     return reached
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

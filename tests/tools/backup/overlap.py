@@ -1,12 +1,9 @@
 """Overlaps two backups on one bucket, whose server obeys, ignores or rejects `If-None-Match`.
 
-    python -m tests.tools.backup.overlap --seed 100 --count 20
-
 The first backup stalls before a chosen request, and the second starts then. A seed decides the length of the stall,
 the latency of every other request, which responses are lost, and whether the first backup is killed instead.
 """
 
-import sys
 import tempfile
 import threading
 from collections import Counter
@@ -23,7 +20,6 @@ from obstore.exceptions import GenericError
 from obstore.store import MemoryStore
 
 from tests.harness.object_storage import new_key
-from tests.harness.seeds import run_seeds
 from tests.tools.standby.history import keys_of
 from tests.tools.standby.rig import Pair, machine_of, open_pair
 from trioetcd.client.blocks import background
@@ -184,7 +180,3 @@ def run_seed(seed: int) -> Counter[str]:
     """Consecutive seeds cover every step, on every kind of server, with and without encryption."""
     case, step = divmod(seed, STEPS)
     return run_overlap(CONDITIONS[case % 3], step, is_encrypted=case % 2 == 1, seed=seed)
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

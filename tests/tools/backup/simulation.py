@@ -1,13 +1,11 @@
 """A continuous backup of the source during a simulated failover, with faults in its store, process and clock.
 
-    python -m tests.tools.backup.simulation --seed 100 --count 20
-
 Every point that the backup restores must equal the model, and no time that it reports may be optimistic.
 """
 
 import errno
 import math
-import sys
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from io import BufferedIOBase
@@ -19,7 +17,6 @@ import pytest
 import trio
 
 from tests.harness.object_storage import new_key
-from tests.harness.seeds import run_seeds
 from tests.tools.standby.history import History, keys_of
 from tests.tools.standby.rig import Pair
 from tests.tools.standby.simulation import Simulation, run_seed
@@ -259,5 +256,5 @@ class BackupSimulation(Simulation):
         return revision
 
 
-if __name__ == "__main__":
-    sys.exit(run_seeds(lambda seed: run_seed(seed, BackupSimulation), __doc__))
+def run_backup_seed(seed: int) -> Counter[str]:
+    return run_seed(seed, BackupSimulation)

@@ -51,8 +51,6 @@ async def overtake(pair: Pair, revision: int) -> None:
         pass
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda archive: archive == "encrypted")
 @pytest.mark.parametrize("compacted", [0, 5, 9])
 async def test_a_source_that_was_wiped_and_overtook_the_backup_is_not_restored_by_default(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, compacted: int
@@ -76,7 +74,6 @@ async def test_a_source_that_was_wiped_and_overtook_the_backup_is_not_restored_b
     assert "Restored revision 5 " in archive.restore("--generation=1")
 
 
-@pytest.mark.slow
 async def test_a_source_that_was_restored_from_an_older_snapshot_is_not_restored_silently(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool
 ) -> None:
@@ -94,9 +91,6 @@ async def test_a_source_that_was_restored_from_an_older_snapshot_is_not_restored
         assert "Warning: the backup cannot confirm" in archive.restore()
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda archive: archive == "encrypted")
 @pytest.mark.parametrize(("writes", "compacts"), [(0, False), (0, True), (3, False), (3, True)])
 async def test_an_ordinary_restart_is_not_a_replacement(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, writes: int, compacts: bool
@@ -121,7 +115,6 @@ async def test_an_ordinary_restart_is_not_a_replacement(
     assert "Restored revision 4 " in archive.restore("--revision=4")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("survivor", ["old", "new"])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_a_redeployment_during_which_two_backups_run_is_not_a_replacement(
@@ -149,7 +142,6 @@ def racing_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trioetcd.tools.backup.job.Backup._read_previous", lambda _: None)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("racing_starts")
 @pytest.mark.parametrize("survivor", [0, 1])
 @pytest.mark.parametrize("has_election", [False, True])
@@ -177,7 +169,6 @@ async def test_two_backups_that_start_together_on_an_empty_destination_have_one_
     assert archive.restore().startswith("Restored revision 7 ")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.usefixtures("racing_starts")
 @pytest.mark.parametrize("is_wiped", [False, True], ids=["restored", "wiped"])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
@@ -193,8 +184,6 @@ async def test_a_backup_that_missed_the_previous_generation_does_not_hide_a_repl
     assert archive.restore().startswith("Warning: the backup cannot confirm")
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("before", "after"), [(0, 1), (1, 9), (9, 1)])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
@@ -256,8 +245,6 @@ async def record_meanwhile(archive, pair, *, unseen):
 
 
 @pytest.mark.usefixtures("earlier_writers")
-@pytest.mark.slow
-@pytest.mark.long
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("rotates", [False, True])
 @pytest.mark.parametrize(("unseen", "writes"), [(0, 0), (0, 2), (0, 20), (5, 2)])
@@ -286,7 +273,6 @@ async def test_a_backup_that_reconnects_is_compared_with_what_a_second_one_recor
         assert f"Restored revision {last} " in archive.restore(f"--generation={number}")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("earlier_writers")
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
@@ -313,7 +299,6 @@ async def test_a_second_backup_is_still_compared_after_the_first_ones_generation
         assert archive.restore().startswith("Restored revision 20 ")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_a_damaged_identity_does_not_make_two_overlapping_backups_contradict_each_other(
     autojump_clock, archive, pair
@@ -336,9 +321,6 @@ async def test_a_damaged_identity_does_not_make_two_overlapping_backups_contradi
     assert archive.restore().startswith("Restored revision 11 ")
 
 
-@pytest.mark.slow(quick_cases=1)
-@pytest.mark.slow(unless={"is_running": False})
-@pytest.mark.long(when=lambda archive: archive == "encrypted")
 @pytest.mark.parametrize("recovery", ["force", "restore"])
 @pytest.mark.parametrize("is_running", [False, True], ids=["restarted backup", "running backup"])
 async def test_a_recovery_that_loses_nothing_is_not_a_replacement(
@@ -371,13 +353,10 @@ async def test_a_recovery_that_loses_nothing_is_not_a_replacement(
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 0)
 def test_operator_mistakes_are_detected_and_restarts_are_not_mistaken_for_them(seed: int) -> None:
     assert run_seed(seed)["restores"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_an_upgrade_is_not_a_gap_although_the_earlier_release_did_not_publish_its_last_revision(
     autojump_clock: MockClock, archive: Backups, pair: Pair
@@ -409,7 +388,6 @@ async def test_retention_keeps_a_generation_that_outlasted_the_next_one(
     assert "Restored revision 8 from generation-000001" in archive.restore()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("archive", ["encrypted"], indirect=True)
 async def test_a_snapshot_from_a_lagging_member_is_not_a_replacement(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch

@@ -25,7 +25,6 @@ async def archive(pair: Pair) -> Backups:
     return Backups(pair)
 
 
-@pytest.mark.slow
 async def test_restore_recovers_the_state_from_just_before_all_keys_were_deleted(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
@@ -50,7 +49,6 @@ async def test_restore_recovers_the_state_from_just_before_all_keys_were_deleted
     assert replicated_state(machine_of(pair.standby)) == state
 
 
-@pytest.mark.slow
 async def test_every_revision_is_restorable_across_backup_restarts_and_new_generations(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
@@ -80,7 +78,6 @@ def truncate(path: Path) -> None:
     path.write_bytes(path.read_bytes()[:-1])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", [Path.unlink, flip_a_bit, truncate])
 @pytest.mark.parametrize("index", [1, -1])
 async def test_verify_and_restore_fail_on_a_corrupt_segment_and_report_its_path(
@@ -99,7 +96,6 @@ async def test_verify_and_restore_fail_on_a_corrupt_segment_and_report_its_path(
     assert archive.restored_hash(f"--revision={last}") == machine_of(archive.pair.source).store.hash_kv(last).hash
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("damage", [Path.unlink, truncate])
 @pytest.mark.parametrize("name", ["snapshot.db", "manifest.json"])
 async def test_a_corrupt_generation_is_reported_and_the_backup_starts_a_new_generation(
@@ -115,7 +111,6 @@ async def test_a_corrupt_generation_is_reported_and_the_backup_starts_a_new_gene
     assert "revision 4 from generation-000002" in archive.restore()
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("torn_bytes", [5, 30])
 async def test_a_torn_record_after_a_crash_is_not_reported_as_corruption(
     autojump_clock: MockClock, archive: Backups, torn_bytes: int
@@ -132,7 +127,6 @@ async def test_a_torn_record_after_a_crash_is_not_reported_as_corruption(
     assert "revisions 2 to 5" in archive.verify()
 
 
-@pytest.mark.slow
 async def test_pruning_keeps_the_entire_retention_period_restorable(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -178,7 +172,6 @@ async def test_restore_uses_the_previous_generation_if_the_newest_has_not_caught
     assert "revision 5 from generation-000001" in archive.restore(f"--time={format_time(now_ms)}")
 
 
-@pytest.mark.slow
 async def test_verify_fails_if_the_backup_is_older_than_max_age(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,7 +191,6 @@ async def test_verify_fails_if_the_backup_is_older_than_max_age(
     assert "ends in the future" in archive.verify(1, "--max-age=1m")
 
 
-@pytest.mark.slow
 async def test_verify_compares_the_restored_data_with_the_hash_of_the_source(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

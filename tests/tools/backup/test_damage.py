@@ -103,8 +103,6 @@ def restores(archive: Backups, expected_hash: int, *flags: str) -> tuple[bool, s
     return archive.output.exists(), output
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda is_encrypted: is_encrypted)
 @variants
 async def test_damage_affects_only_the_restores_that_need_the_object(
     autojump_clock: MockClock, archive: Backups, pair: Pair, has_identity: bool, is_encrypted: bool
@@ -131,8 +129,6 @@ async def test_damage_affects_only_the_restores_that_need_the_object(
                 assert is_restored or (name in needed[number] and name in output), (name, fault, output)
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @variants
 async def test_damage_never_hides_a_wiped_source(
     autojump_clock: MockClock, archive: Backups, has_identity: bool, is_encrypted: bool
@@ -149,8 +145,6 @@ async def test_damage_never_hides_a_wiped_source(
             assert restores(archive, expected, f"--revision={revision}", f"--generation={number}")[0], (name, fault)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda has_identity: has_identity)
 @pytest.mark.parametrize(
     ("has_identity", "is_encrypted", "is_wiped"),
     [(True, False, False), (True, True, True), (False, False, True)],
@@ -181,7 +175,6 @@ async def test_a_backup_starts_despite_any_damage_and_its_state_is_restorable(
                 assert restores(archive, expected, f"--generation={archive.numbers()[-1]}")[0], (name, fault)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("has_identity", "is_encrypted"), [(True, False), (False, True)], indirect=True)
 async def test_verify_names_each_unreadable_object_and_list_and_log_show_the_rest(
     autojump_clock: MockClock, archive: Backups, has_identity: bool, is_encrypted: bool
@@ -220,7 +213,6 @@ async def test_damage_does_not_hide_a_generation_that_outlasted_the_newest(
     assert "Restored revision 3 " in archive.restore("--generation=2")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("fault", ["missing", "forbidden"])
 async def test_retention_deletes_old_generations_despite_a_damaged_one(
     autojump_clock: MockClock, archive: Backups, fault: str

@@ -30,7 +30,6 @@ async def archive(pair: Pair) -> Backups:
     return Backups(pair)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("error_seconds", [3600, -3600])
 async def test_restore_by_time_picks_the_right_revision_despite_a_brief_clock_jump(
     autojump_clock: MockClock, archive: Backups, error_seconds: int
@@ -50,7 +49,6 @@ async def test_restore_by_time_picks_the_right_revision_despite_a_brief_clock_ju
     assert "does not contain" in archive.restore(f"--time={archive.now(60)}", code=1)
 
 
-@pytest.mark.slow
 async def test_restore_by_time_is_refused_if_a_backward_clock_jump_makes_the_time_ambiguous(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -66,7 +64,6 @@ async def test_restore_by_time_is_refused_if_a_backward_clock_jump_makes_the_tim
         assert archive.restored_hash(f"--revision={revision}") == expected
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("writes", [0, 9])
 async def test_restore_requires_the_generation_flag_after_the_source_cluster_was_wiped(
     autojump_clock: MockClock, archive: Backups, pair: Pair, writes: int
@@ -87,7 +84,6 @@ async def test_restore_requires_the_generation_flag_after_the_source_cluster_was
     assert f"Restored revision {1 + writes} " in archive.restore("--generation=2")
 
 
-@pytest.mark.slow
 async def test_the_backup_is_not_reported_as_current_while_the_source_is_fenced(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
@@ -118,7 +114,6 @@ async def test_the_backup_resumes_when_the_source_cluster_is_unfenced(
     assert "Restored revision 22 " in archive.restore()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("seconds", [1000, 3])
 async def test_a_slow_copy_of_a_backup_directory_is_restorable_despite_concurrent_backup_writes(
@@ -141,7 +136,6 @@ async def test_a_slow_copy_of_a_backup_directory_is_restorable_despite_concurren
     assert archive.restored_hash() == machine_of(pair.source).store.hash_kv().hash
 
 
-@pytest.mark.slow
 async def test_verify_ignores_a_generation_that_retention_deletes_during_verification(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,7 +159,6 @@ async def test_verify_ignores_a_generation_that_retention_deletes_during_verific
     assert not after.exists()
 
 
-@pytest.mark.slow
 async def test_incremental_backup_continues_when_there_is_no_disk_space_for_a_snapshot(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -186,7 +179,6 @@ async def test_incremental_backup_continues_when_there_is_no_disk_space_for_a_sn
         assert archive.status().problem == ""
 
 
-@pytest.mark.slow
 async def test_the_backup_catches_up_on_a_large_revision_over_a_slow_link(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
@@ -201,7 +193,6 @@ async def test_the_backup_catches_up_on_a_large_revision_over_a_slow_link(
         )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("refused", ["manifest.json", "snapshot.db"])
 async def test_a_healthy_recording_continues_if_the_next_generation_cannot_follow_the_source(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch, refused: str
@@ -238,7 +229,6 @@ async def test_a_healthy_recording_continues_if_the_next_generation_cannot_follo
     assert "Restored revision 57 " in archive.restore()
 
 
-@pytest.mark.slow
 async def test_a_protected_generation_does_not_stop_the_backup_or_the_deletion_of_others(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -286,9 +276,7 @@ cli.main()
 """
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "number", "while_writing"),
     [
@@ -317,7 +305,6 @@ async def test_a_signal_leaves_no_decrypted_files_even_if_it_arrives_during_the_
     assert ([*scratch.iterdir()], done.returncode) == ([], 128 + number), done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", [["snapshot.db"], ["000001.changes"], ["snapshot.db", "snapshot.sha256"], ["*.json"]])
 async def test_a_half_deleted_generation_is_reported_as_expired(
     autojump_clock: MockClock, archive: Backups, lost: list[str]
@@ -336,7 +323,6 @@ async def test_a_half_deleted_generation_is_reported_as_expired(
     assert "Restored revision 25 " in archive.restore()
 
 
-@pytest.mark.slow
 async def test_a_generation_with_a_future_date_does_not_stop_retention(
     autojump_clock: MockClock, archive: Backups
 ) -> None:

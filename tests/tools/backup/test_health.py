@@ -44,9 +44,6 @@ async def assert_repaired(archive: Backups, seconds_max: float = 120) -> None:
     assert (archive.status().gaps, archive.status().problem) == (1, "")
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
-@pytest.mark.long(when=lambda fault: fault != "missing")
 @pytest.mark.parametrize(
     ("name", "fault"),
     [
@@ -70,7 +67,6 @@ async def test_a_backup_that_loses_an_object_takes_a_new_snapshot_within_two_min
         await assert_repaired(archive)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "fault"),
     [("", "deleted"), (FIRST, "deleted"), (f"{FIRST}/000001.changes", "deleted"), (f"{FIRST}/000001.changes", "cut")],
@@ -91,7 +87,6 @@ async def test_a_backup_of_etcd_recovers_when_it_loses_the_file_that_it_appends_
                 await archive.job().run()
 
 
-@pytest.mark.slow
 async def test_a_backup_is_unhealthy_until_the_new_snapshot_is_saved(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,7 +101,6 @@ async def test_a_backup_is_unhealthy_until_the_new_snapshot_is_saved(
         await assert_repaired(archive, 30)
 
 
-@pytest.mark.slow
 async def test_a_generation_that_dropped_changes_stays_damaged_when_its_files_return(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,7 +125,6 @@ async def test_a_generation_that_dropped_changes_stays_damaged_when_its_files_re
         await assert_repaired(archive)
 
 
-@pytest.mark.slow
 async def test_a_destination_that_cannot_be_checked_is_unhealthy_but_costs_no_snapshot(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,7 +143,6 @@ async def test_a_destination_that_cannot_be_checked_is_unhealthy_but_costs_no_sn
         assert (archive.status().problem, archive.numbers()) == ("", [1])
 
 
-@pytest.mark.slow
 async def test_a_destination_that_never_lets_a_snapshot_be_read_gets_fewer_and_fewer(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,7 +160,6 @@ async def test_a_destination_that_never_lets_a_snapshot_be_read_gets_fewer_and_f
     assert archive.restored_hash() == machine_of(archive.pair.source).store.hash_kv().hash
 
 
-@pytest.mark.slow
 async def test_the_requests_of_the_checks_do_not_grow_with_the_backup(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -34,13 +34,6 @@ def writer_of(store, source_id):
     return GenerationWriter(store, 1, manifest, encrypt=None, segment_bytes=1)
 
 
-@pytest.mark.slow
-@pytest.mark.long(
-    when=lambda condition, kind, step: (
-        (condition, kind, step)
-        not in {("obeys", "plain", 20), ("ignores", "plain", 20), ("ignores", "encrypted", 4), ("rejects", "plain", 5)}
-    )
-)
 @pytest.mark.parametrize("step", range(STEPS))
 @pytest.mark.parametrize("kind", ["plain", "encrypted"])
 @pytest.mark.parametrize("condition", CONDITIONS)
@@ -48,7 +41,6 @@ def test_every_revision_that_either_backup_reported_is_restorable(condition, kin
     assert run_overlap(condition, step, is_encrypted=kind == "encrypted", seed=step)["restored revision"]
 
 
-@pytest.mark.slow
 async def test_at_most_one_of_three_rivals_owns_a_generation_and_its_manifest_stays(autojump_clock, serve):
     async def compete(store, random, rival, owners):
         await trio.sleep(random.uniform(0, 0.3))
@@ -133,7 +125,6 @@ async def test_a_temporary_refusal_of_all_writes_does_not_change_the_result(auto
     store.create("object", b"data")
 
 
-@pytest.mark.slow
 async def test_a_backup_that_starts_on_a_full_bucket_makes_room_and_resumes(autojump_clock, pair, monkeypatch):
     def probe():
         if 1 in archive.numbers():

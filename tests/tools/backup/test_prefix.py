@@ -110,7 +110,6 @@ async def test_a_key_that_is_written_after_the_plan_is_skipped(autojump_clock: M
     assert [one.value for one in (await client.get("p/", prefix=True)).kvs] == [b"newest", b"newest", b"old"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prefix", [b"", b"\xff"])
 async def test_many_and_large_keys_fit_into_the_limits_of_a_transaction(
     autojump_clock: MockClock, pair: Pair, prefix: bytes
@@ -129,7 +128,6 @@ async def test_many_and_large_keys_fit_into_the_limits_of_a_transaction(
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     member, page = lone_member("etcd", tmp_path / "source"), Page("BACKUP.md", tmp_path)
 
@@ -171,7 +169,6 @@ def test_the_command_writes_to_etcd_only_with_consent(tmp_path: Path, monkeypatc
         assert run("restore-prefix", "p/").endswith("\n2 keys unchanged.\n")
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("limit", [{"max_txn_ops": 1}, {"max_txn_ops": 16}, {"max_request_bytes": 2000}])
 async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock: MockClock, limit: dict) -> None:
     async with MemoryCluster(1, **limit) as cluster:
@@ -188,7 +185,6 @@ async def test_keys_are_restored_into_a_cluster_with_lower_limits(autojump_clock
         assert sorted(values) == [b"changed after the plan", *[b"v" * 100] * 39]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_expiring", [False, True])
 async def test_short_leases_outlast_their_batch_on_a_slow_link(
     autojump_clock: MockClock, pair: Pair, monkeypatch: pytest.MonkeyPatch, is_expiring: bool

@@ -13,12 +13,12 @@ import pytest
 from tests.compatibility.frozen.archive import HOLDERS, thaw
 from tests.compatibility.frozen.members import portable
 from tests.harness.object_storage import BUCKET, client_environment, explicit_client, s3_server
-from tests.harness.releases import PREVIOUS, SUPPORTED, earlier_command, extract_earlier_version
+from tests.harness.releases import SUPPORTED, earlier_command, extract_earlier_version
 from tests.harness.servers import running
 from tests.tools.backup.backups import hash_of
 from tests.tools.backup.upgrading import Backup
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +39,6 @@ def upload(folder: Path, prefix: str, port: int, monkeypatch: pytest.MonkeyPatch
     return f"s3://{BUCKET}/{prefix}"
 
 
-@pytest.mark.long(when=lambda version, kind: version not in {"0.3.0", PREVIOUS} or kind != "directory")
 @pytest.mark.parametrize(
     ("version", "kind"),
     [(version, kind) for kind in ("directory", "s3", "encrypted_s3") for version in HOLDERS[f"backup_{kind}"]],

@@ -35,7 +35,6 @@ async def record(archive, *, writes):
     return folders(archive)[-1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("is_encrypted", "has_identity"), [(False, True), (True, True), (False, False)])
 async def test_the_generation_before_a_wipe_is_kept_and_does_not_affect_other_restores(
     autojump_clock, archive, pair, is_encrypted, has_identity
@@ -59,7 +58,6 @@ async def test_the_generation_before_a_wipe_is_kept_and_does_not_affect_other_re
         assert archive.restored_hash(*advice.split()) == before
 
 
-@pytest.mark.slow
 async def test_only_the_generation_before_the_latest_replacement_is_kept(autojump_clock, archive, pair):
     for writes in (5, 3):
         last = await record(archive, writes=writes)
@@ -70,7 +68,6 @@ async def test_only_the_generation_before_the_latest_replacement_is_kept(autojum
     assert archive.restore(f"--generation={last}").startswith("Restored revision 4 ")
 
 
-@pytest.mark.slow
 async def test_an_earlier_generation_is_kept_if_the_last_one_is_damaged(autojump_clock, archive, pair):
     last = await record(archive, writes=5)
     archive.store.objects[f"generation-{last:06}/snapshot.db"] = b"damaged"
@@ -88,7 +85,6 @@ async def replace_source_and_damage_the_evidence(archive, pair):
         await trio.sleep(4)
 
 
-@pytest.mark.slow
 async def test_a_generation_is_kept_if_damage_hides_the_replacement(autojump_clock, archive, pair):
     last = await record(archive, writes=5)
     before = archive.restored_hash()
@@ -98,7 +94,6 @@ async def test_a_generation_is_kept_if_damage_hides_the_replacement(autojump_clo
     archive.verify(0, "--restore")
 
 
-@pytest.mark.slow
 async def test_damage_does_not_displace_the_kept_generation(autojump_clock, archive, pair):
     last = await record(archive, writes=5)
     await replace_source(pair, None)
@@ -107,7 +102,6 @@ async def test_damage_does_not_displace_the_kept_generation(autojump_clock, arch
     assert folders(archive)[0] == last
 
 
-@pytest.mark.slow
 async def test_the_kept_generation_needs_its_key_until_its_folder_is_deleted(autojump_clock, archive, pair):
     archive.use_encryption()
     last = await record(archive, writes=5)
@@ -121,7 +115,6 @@ async def test_the_kept_generation_needs_its_key_until_its_folder_is_deleted(aut
     archive.verify(0)
 
 
-@pytest.mark.slow
 async def test_a_lost_file_of_the_kept_generation_is_reported_until_its_folder_is_deleted(
     autojump_clock, archive, pair
 ):
@@ -135,7 +128,6 @@ async def test_a_lost_file_of_the_kept_generation_is_reported_until_its_folder_i
     assert "--generation" not in archive.list()
 
 
-@pytest.mark.slow
 async def test_a_restart_keeps_nothing(autojump_clock, archive):
     archive.use_encryption()
     last = await record(archive, writes=5)
@@ -143,7 +135,6 @@ async def test_a_restart_keeps_nothing(autojump_clock, archive):
     assert folders(archive)[0] > last
 
 
-@pytest.mark.slow
 async def test_a_copy_that_deletes_nothing_still_shows_the_generations_before_the_kept_one(
     autojump_clock, archive, pair
 ):
@@ -195,7 +186,6 @@ def check_kept(archive, number, restored_hash):
     archive.verify(0, "--restore")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["/snapshot.db", "/manifest.json", ""])
 async def test_a_refused_read_postpones_the_choice_of_the_kept_generation(autojump_clock, archive, pair, name):
     last, before = await record_a_replacement(archive, pair)
@@ -210,7 +200,6 @@ async def test_a_refused_read_postpones_the_choice_of_the_kept_generation(autoju
     check_kept(archive, last, before)
 
 
-@pytest.mark.slow
 async def test_a_refused_read_of_a_damaged_generation_does_not_cost_the_intact_one(autojump_clock, archive, pair):
     last, _ = await record_a_replacement(archive, pair)
     before, name = archive.restored_hash(f"--generation={last - 1}"), f"generation-{last:06}/snapshot.db"
@@ -223,7 +212,6 @@ async def test_a_refused_read_of_a_damaged_generation_does_not_cost_the_intact_o
     check_kept(archive, last - 1, before)
 
 
-@pytest.mark.slow
 async def test_a_destination_that_accepts_no_new_file_expires_generations(autojump_clock, archive):
     async with archive.recording(snapshot_seconds=1):
         await archive.write(25)
@@ -234,7 +222,6 @@ async def test_a_destination_that_accepts_no_new_file_expires_generations(autoju
     archive.verify(0, "--restore")
 
 
-@pytest.mark.slow
 async def test_a_full_destination_makes_room_for_the_mark_of_the_kept_generation(autojump_clock, archive, pair):
     last, before = await record_a_replacement(archive, pair)
     limit_files(archive, len(archive.store.objects))
@@ -242,7 +229,6 @@ async def test_a_full_destination_makes_room_for_the_mark_of_the_kept_generation
     check_kept(archive, last, before)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_identity", [True, False])
 async def test_a_replacement_stays_evident_until_its_mark_is_accepted(autojump_clock, archive, pair, has_identity):
     with hidden_identity(is_hidden=not has_identity):

@@ -19,8 +19,6 @@ async def archive(pair: Pair) -> Backups:
     return Backups(pair)
 
 
-@pytest.mark.slow
-@pytest.mark.long(when=lambda is_encrypted: is_encrypted)
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("years", [[1], [-1], [1, 0], [-1, 0], [-2, -1]], ids=str)
 async def test_a_start_with_a_wrong_clock_neither_shortens_nor_ends_retention(
@@ -43,7 +41,6 @@ async def test_a_start_with_a_wrong_clock_neither_shortens_nor_ends_retention(
     assert (archive.numbers()[0] > before[-1], len(archive.numbers())) == (True, 6)
 
 
-@pytest.mark.slow
 async def test_a_jump_while_the_backup_runs_deletes_nothing(autojump_clock: MockClock, archive: Backups) -> None:
     async with archive.recording(snapshot_seconds=1):
         await archive.write(21)
@@ -53,7 +50,6 @@ async def test_a_jump_while_the_backup_runs_deletes_nothing(autojump_clock: Mock
     assert archive.numbers() == [1, 2, 3, 4]
 
 
-@pytest.mark.slow
 async def test_a_backup_that_always_pauses_for_long_keeps_a_bounded_number_of_generations(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -64,7 +60,6 @@ async def test_a_backup_that_always_pauses_for_long_keeps_a_bounded_number_of_ge
     assert archive.numbers() == [6, 7, 8, 9, 10, 11, 12]
 
 
-@pytest.mark.slow
 async def test_generations_keep_expiring_while_no_snapshot_fits_on_the_disk(
     autojump_clock: MockClock, archive: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -37,7 +37,6 @@ async def running(archive, exits, name, **options):
         yield
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("snapshot_seconds", [1000, 20], ids=["idle", "due for a snapshot"])
 async def test_the_older_backup_exits_and_no_object_is_overwritten(autojump_clock, archive, snapshot_seconds):
     exits = {}
@@ -55,7 +54,6 @@ async def test_the_older_backup_exits_and_no_object_is_overwritten(autojump_cloc
     assert archive.restore("--revision=3").startswith("Restored revision 3 ")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_finished", [False, True])
 async def test_the_older_backup_continues_until_the_newer_has_saved_its_snapshot(autojump_clock, archive, is_finished):
     """The older one starts a later generation meanwhile, which does not make it the newer backup."""
@@ -74,7 +72,6 @@ async def test_the_older_backup_continues_until_the_newer_has_saved_its_snapshot
     assert [*exits] == ["older"] * is_finished
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_encrypted", [False, True])
 async def test_a_backup_continues_where_two_have_written(autojump_clock, archive, is_encrypted):
     """The last generation belongs to the older of the two, so an unencrypted backup resumes that one."""

@@ -48,7 +48,6 @@ def test_the_list_shows_names_hosts_and_days_left() -> None:
     assert all(text in member for text in ("trioetcd-member", " 10.0.0.1 m1.example.com ", "(364 days)"))
 
 
-@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize(
     ("line", "status", "message"),
     [

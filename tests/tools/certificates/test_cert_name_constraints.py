@@ -59,7 +59,6 @@ def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("is_inherited", [False, True])
 @pytest.mark.parametrize(
     ("permitted", "excluded", "kept"),

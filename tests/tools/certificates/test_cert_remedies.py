@@ -12,7 +12,7 @@ import pytest
 import trustme
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from tests.harness.tiers import Unavailable
+from tests.harness.tiers import require_root
 from tests.tools.certificates.cert_directory import cert, contents
 from trioetcd.cli.proxy.grpc_proxy import _reject_common_name
 from trioetcd.config import ConfigError
@@ -71,7 +71,6 @@ def test_corrected_arguments_are_accepted(line: str, message: str, corrected: st
     assert "Created" in there(corrected)
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     ("line", "status", "message"),
     [
@@ -200,8 +199,7 @@ def test_a_link_to_a_bundle_that_is_out_of_reach_does_not_interrupt_a_renewal() 
 
 
 def test_a_renewal_by_root_leaves_the_certificate_readable_for_its_owner() -> None:
-    if os.geteuid():
-        raise Unavailable("only root can replace another user's file")
+    require_root()  # to replace another user's file
     os.chown(file := FILES.path / "app.pem", 1234, 1234)
     there("renew app")
     assert (file.stat().st_uid, file.stat().st_gid) == (1234, 1234)

@@ -29,7 +29,6 @@ async def stop_halfway(monkeypatch, world):
     return line
 
 
-@pytest.mark.slow
 async def test_a_cluster_that_was_restored_to_before_the_repair_gets_all_keys(autojump_clock, monkeypatch, tmp_path):
     async with open_world() as former:
         line = await stop_halfway(monkeypatch, former)
@@ -43,7 +42,6 @@ async def test_a_cluster_that_was_restored_to_before_the_repair_gets_all_keys(au
         assert await contents(world.root) == KEYS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_key_that_was_put_back_and_deleted_again_is_named(autojump_clock, monkeypatch, is_compacted):
     async with open_world() as world:
@@ -123,7 +121,6 @@ async def test_the_advice_of_an_unfinished_import_keeps_its_options(autojump_clo
         assert "repeat it with that file instead of the pipe" in result.stderr
 
 
-@pytest.mark.slow
 async def test_the_output_of_a_failed_export_is_not_taken_for_complete(autojump_clock, monkeypatch):
     async def fail_later(scan, step=Scan.__anext__):
         if (pair := await step(scan)).key == b"k/105":
@@ -141,7 +138,6 @@ async def test_the_output_of_a_failed_export_is_not_taken_for_complete(autojump_
         assert [*await contents(world.root)] == [*KEYS][:100]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_compaction_that_may_hide_a_later_deletion_is_reported(autojump_clock, monkeypatch, is_compacted):
     async def read_and_compact(plan, saved, read=Undo.read):
@@ -172,7 +168,6 @@ async def stop_before_an_overwrite(world):
     return f"{line} --saved '{file}'", file
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "edit",
     [lambda text: f"\ufeff{text.strip()}\r\n", lambda text: json.dumps(json.loads(text), separators=(",", ":"))],
@@ -205,7 +200,6 @@ async def test_an_export_that_fails_before_its_first_key_fails_the_import(autoju
         assert result.stderr == "Error: nothing was written, because the export failed\n"
 
 
-@pytest.mark.slow
 async def test_the_output_of_a_killed_export_is_not_taken_for_complete(autojump_clock, monkeypatch):
     async def stall_later(scan, step=Scan.__anext__):
         if (pair := await step(scan)).key == b"k/105":

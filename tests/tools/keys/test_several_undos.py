@@ -420,6 +420,7 @@ async def test_a_command_that_could_not_follow_another_writes_only_if_repeated(a
 
 @pytest.mark.usefixtures("small_batches")
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.always
 async def test_several_commands_on_a_store_that_fills_match_the_model(autojump_clock, monkeypatch, seed):
     """In any order and at once, every lost key comes back once, if the user follows each refusal."""
     random, names, runs = Random(seed), ["a", "b", "jobs"], Counter()

@@ -34,8 +34,6 @@ def export_of(count):
     return "".join(f'{{"key": "k/{number}", "value": "v"}}\n' for number in range(count))
 
 
-@pytest.mark.long(ci_cases=5)
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["interrupt", "timeout", "outage"])
 @pytest.mark.parametrize("is_named", [False, True])
 async def test_a_repeated_undo_continues_from_its_file(autojump_clock, monkeypatch, ending, is_named):
@@ -101,7 +99,6 @@ async def test_the_file_of_a_former_cluster_with_the_same_id_is_not_used(autojum
         assert (await contents(world.root), files_of(world)) == ({b"k": b"v"}, [])
 
 
-@pytest.mark.slow
 async def test_a_key_that_is_deleted_again_while_undo_waits_stays_deleted(autojump_clock, monkeypatch):
     async def delete_again():
         await world.root.put("k/249", "later")
@@ -145,7 +142,6 @@ async def test_a_saved_file_is_validated_first_and_grants_no_lease(autojump_cloc
         assert ([*await contents(world.root)], (await world.root.leases()).leases) == ([b"k/100", b"other"], [])
 
 
-@pytest.mark.slow
 async def test_skipped_registrations_stay_in_the_file(autojump_clock):
     async with open_world() as world:
         await world.root.put("a/7", "10.0.0.1", lease=await world.root.lease_grant(600, lease_id=7))
@@ -156,7 +152,6 @@ async def test_skipped_registrations_stay_in_the_file(autojump_clock):
         assert (await contents(world.root), files_of(world)) == (KEYS | {b"a/7": b"10.0.0.1"}, [])
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("command", ["undo {}", "undo {} --dry-run", "import"])
 @pytest.mark.parametrize("count", [100, 101])
 async def test_only_one_transaction_is_written_without_a_file(autojump_clock, monkeypatch, command, count):
@@ -196,7 +191,6 @@ async def test_the_keys_of_a_pipe_stay_in_a_file_if_they_do_not_fit(autojump_clo
         assert (result.exit_code, len(await contents(world.root))) == (1, 250)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["import", "backup restore-prefix b '' --yes"])
 async def test_every_repair_waits_for_space(autojump_clock, command):
     async with open_world() as world:
@@ -238,7 +232,6 @@ main(sys.argv[1:])
 """
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_killed_undo_is_continued_after_a_compaction(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))

@@ -108,13 +108,12 @@ def wait_for_notice() -> None:
     until(lambda: "keeping the lock until" in Path("errors").read_text(), "the notice")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "setup", "number"),
     [
         pytest.param("sh step; touch next", "", signal.SIGTERM, id="step"),
-        pytest.param("(setsid sh step &); sleep 100", "", signal.SIGHUP, id="orphan", marks=pytest.mark.slow),
-        pytest.param("sh step; touch next", WITHOUT_PROC, signal.SIGINT, id="ps", marks=pytest.mark.slow),
+        pytest.param("(setsid sh step &); sleep 100", "", signal.SIGHUP, id="orphan"),
+        pytest.param("sh step; touch next", WITHOUT_PROC, signal.SIGINT, id="ps"),
     ],
 )
 def test_a_signal_reaches_the_current_step_and_the_lock_outlasts_its_cleanup(
@@ -130,7 +129,6 @@ def test_a_signal_reaches_the_current_step_and_the_lock_outlasts_its_cleanup(
     assert "Warning" not in Path("errors").read_text()
 
 
-@pytest.mark.slow
 def test_the_lease_is_renewed_during_the_cleanup(server: MemoryServer) -> None:
     with locked(server, "sh step; true") as process, server.connect() as client:
         process.terminate()
@@ -140,7 +138,6 @@ def test_the_lease_is_renewed_during_the_cleanup(server: MemoryServer) -> None:
         until(lambda: seen.append(client.lease_time_to_live(lease).TTL) or seen[-1] > seen[-2], "a renewal")
 
 
-@pytest.mark.slow
 def test_another_signal_after_the_notice_kills_the_processes(server: MemoryServer) -> None:
     with locked(server, "sh step; true") as process:
         process.terminate()
@@ -149,7 +146,6 @@ def test_another_signal_after_the_notice_kills_the_processes(server: MemoryServe
         assert (process.wait(SECONDS_MAX), is_running(step()), holders(server)) == (5, False, [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_stopping", [False, True])
 def test_no_step_outlives_a_lost_lease(server: MemoryServer, *, is_stopping: bool) -> None:
     with locked(server, "sh step; true") as process, server.connect() as client:
@@ -171,7 +167,6 @@ def test_no_step_outlives_a_lost_lease(server: MemoryServer, *, is_stopping: boo
         pytest.param("sh step; touch next", WITHOUT_PROC, id="ps"),
     ],
 )
-@pytest.mark.slow
 def test_no_step_outlives_a_killed_lock(server: MemoryServer, script: str, setup: str) -> None:
     """The step gets SIGTERM, and then SIGKILL because its cleanup never ends."""
     with locked(server, script, setup=setup) as process:
@@ -191,14 +186,12 @@ guard._start = start_and_kill
 """
 
 
-@pytest.mark.slow
 def test_a_command_runs_with_the_default_sigpipe_although_the_guard_has_died(server: MemoryServer) -> None:
     line = [sys.executable, "-c", PROGRAM.format(DEAD_GUARD), f"--endpoints={server.endpoints[0]}", "lock", "l"]
     done = subprocess.run([*line, "sh", "-c", "touch ran; kill -PIPE $$"], check=False, timeout=SECONDS_MAX)
     assert (Path("ran").exists(), done.returncode) == (True, 128 + signal.SIGPIPE)
 
 
-@pytest.mark.slow
 def test_a_killed_lock_lets_its_step_clean_up(server: MemoryServer) -> None:
     with locked(server, "sh step; true", setup="locked_command._GRACE_SECONDS = 60", ttl=600) as process:
         process.kill()
@@ -208,14 +201,12 @@ def test_a_killed_lock_lets_its_step_clean_up(server: MemoryServer) -> None:
     assert Path("cleaned").exists()
 
 
-@pytest.mark.slow
 def test_the_ttl_limits_the_cleanup_after_a_kill(server: MemoryServer) -> None:
     with locked(server, "sh step; true", setup="locked_command._GRACE_SECONDS = 3600", ttl=9) as process:
         process.kill()
         until(lambda: not is_running(step()), "the end of the step")
 
 
-@pytest.mark.slow
 def test_a_kill_during_the_cleanup_also_ends_an_orphan_that_has_no_environment(server: MemoryServer) -> None:
     """`timeout --kill-after` sends these two signals."""
     with locked(server, "env -i PATH=$PATH sh step; true") as process:
@@ -225,7 +216,6 @@ def test_a_kill_during_the_cleanup_also_ends_an_orphan_that_has_no_environment(s
         until(lambda: not is_running(step()), "the end of the step")
 
 
-@pytest.mark.slow
 def test_the_lock_outlasts_the_step_of_a_script_that_was_killed(server: MemoryServer) -> None:
     with locked(server, "echo $$ > shell; sh step; true") as process:
         os.kill(int(Path("shell").read_text()), signal.SIGKILL)
@@ -235,19 +225,16 @@ def test_the_lock_outlasts_the_step_of_a_script_that_was_killed(server: MemorySe
         assert process.wait(SECONDS_MAX) == 137
 
 
-@pytest.mark.slow
 def test_a_command_that_exits_normally_may_leave_a_daemon_behind(server: MemoryServer) -> None:
     with locked(server, "sh step & until test -e started; do sleep 0.05; done; exit 7") as process:
         assert (process.wait(SECONDS_MAX), is_running(step()), Path("cleaning").exists()) == (7, True, False)
 
 
-@pytest.mark.slow
 def test_orphans_do_not_remain_as_zombies(server: MemoryServer) -> None:
     with locked(server, "(true & echo $! > orphan); sh step"):
         until(lambda: not Path("/proc", Path("orphan").read_text().strip()).exists(), "the orphan's removal")
 
 
-@pytest.mark.slow
 def test_a_command_reads_the_terminal_and_ctrl_c_is_not_sent_twice(server: MemoryServer) -> None:
     """A second signal would end the steps of the cleanup. A background job ignores Ctrl-C, so it needs one."""
     script = "sleep 100 & read word < /dev/tty; echo $word > typed; trap 'touch twice' TERM; trap : INT; sh step"
@@ -265,7 +252,6 @@ def test_a_command_reads_the_terminal_and_ctrl_c_is_not_sent_twice(server: Memor
     assert (Path("typed").read_text(), Path("cleaned").exists(), Path("twice").exists()) == ("hello\n", True, False)
 
 
-@pytest.mark.slow
 def test_a_command_leaves_the_standard_input_to_the_caller(server: MemoryServer) -> None:
     """As with etcdctl, `while read host; do trioetcd lock NAME ssh "$host" ...; done < hosts` visits every host."""
     Path("hosts").write_text("a\nb\n")
@@ -273,7 +259,6 @@ def test_a_command_leaves_the_standard_input_to_the_caller(server: MemoryServer)
         assert (Path("taken").read_text(), hosts.read()) == ("", "a\nb\n")
 
 
-@pytest.mark.slow
 def test_a_cleanup_continues_if_the_notice_cannot_be_written(server: MemoryServer) -> None:
     """Ctrl-C also ends the `tee` of `2>&1 | tee log`, and a hangup takes the terminal away."""
     with locked(server, "exec 2> /dev/null; sh step; true", stderr=subprocess.PIPE) as process:
@@ -290,7 +275,6 @@ def test_a_cleanup_continues_if_the_notice_cannot_be_written(server: MemoryServe
         assert process.wait(SECONDS_MAX) != 0
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("program", "words", "arguments"),
     [
@@ -320,7 +304,6 @@ def test_a_flag_of_lock_after_the_command_is_refused(server: MemoryServer, flag:
     assert "move it before sh, or put -- before sh" in done.stderr
 
 
-@pytest.mark.slow
 def test_a_failure_is_reported_although_the_caller_ignores_sigchld(server: MemoryServer) -> None:
     """The setting is inherited, and makes the kernel discard the exit codes of children."""
     program = PROGRAM.format("import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN)")
@@ -339,7 +322,6 @@ descendants._read_table = interrupted
 """
 
 
-@pytest.mark.slow
 def test_ctrl_c_just_before_the_command_starts_is_not_lost(server: MemoryServer) -> None:
     line = [sys.executable, "-c", PROGRAM.format(INTERRUPTED_SEARCH), f"--endpoints={server.endpoints[0]}", "lock", "l"]
     done = subprocess.run(
@@ -348,7 +330,6 @@ def test_ctrl_c_just_before_the_command_starts_is_not_lost(server: MemoryServer)
     assert (done.returncode, Path("finished").exists()) == (5, False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "code"),
     [
@@ -367,7 +348,6 @@ def test_a_script_that_ends_its_jobs_with_kill_0_keeps_its_exit_code(
     assert (done.returncode, holders(server)) == (code, [])
 
 
-@pytest.mark.slow
 def test_a_command_outside_the_signalled_group_is_reported_as_interrupted(server: MemoryServer) -> None:
     """`timeout` leaves the group like this. Only `lock` stops such a command, so its code is not its result."""
     Path("step").write_text("trap 'exit 0' TERM; echo $$ > pid; mv pid started; while :; do sleep 0.05; done")

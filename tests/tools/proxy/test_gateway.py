@@ -180,7 +180,6 @@ async def test_a_frozen_member_loses_its_connections_until_it_responds_again(aut
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("case", ["brief pause", "all frozen", "others down", "only new connections wait"])
 async def test_connections_stay_open_if_closing_them_would_not_help(case: str, autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
@@ -203,7 +202,6 @@ async def test_connections_stay_open_if_closing_them_would_not_help(case: str, a
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_gateway_closes_the_connections_of_a_stopped_process(tmp_path: Path) -> None:
     members = [lone_member("trioetcd", tmp_path / name) for name in "ab"]
     (port,) = free_ports(1)
@@ -242,7 +240,6 @@ async def _nobody(_host: str, _port: int) -> trio.abc.HalfCloseableStream:
     raise OSError
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_gateway_command_starts_exits_on_sigterm_and_rejects_invalid_endpoints() -> None:
     (port,) = free_ports(1)

@@ -105,7 +105,6 @@ async def test_identical_watches_are_coalesced(autojump_clock: MockClock) -> Non
         assert watchers(cluster) == 0
 
 
-@pytest.mark.slow
 async def test_a_watch_misses_no_events_when_upstream_members_restart(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, proxy(cluster) as services, services.watches.open(ANYONE) as session:
         session.handle(create())
@@ -119,7 +118,6 @@ async def test_a_watch_misses_no_events_when_upstream_members_restart(autojump_c
         assert await values(session, 9) == [b"%d" % number for number in range(9)]
 
 
-@pytest.mark.slow
 async def test_the_proxy_discovers_added_members_and_fails_over_to_them(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, upstream_of(cluster) as upstream, trio.open_nursery() as nursery:
         nursery.start_soon(partial(upstream.follow_members, interval_seconds=1, log=null_logger()))
@@ -340,7 +338,6 @@ def test_the_common_name_check_reads_a_certificate_with_a_harmless_encoding_flaw
 
 
 @pytest.mark.process
-@pytest.mark.slow
 def test_the_proxy_refuses_to_start_if_its_client_certificate_has_a_common_name(tmp_path: Path) -> None:
     authority = Authority(trustme.CA(), tmp_path)
     port, nobody = free_ports(2)
@@ -357,7 +354,6 @@ def test_the_proxy_refuses_to_start_if_its_client_certificate_has_a_common_name(
             assert process.wait(60) == status
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_proxy_can_skip_verifying_member_certificates(tmp_path: Path) -> None:
     port, secure = free_ports(2)
@@ -377,7 +373,6 @@ def test_the_proxy_can_skip_verifying_member_certificates(tmp_path: Path) -> Non
             process.kill()
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_proxy_command_serves_clients(tmp_path: Path) -> None:
     (port,) = free_ports(1)
@@ -412,7 +407,6 @@ def test_the_proxy_command_serves_clients(tmp_path: Path) -> None:
             assert process.wait(60) == 0
 
 
-@pytest.mark.slow
 async def test_the_end_of_a_watch_is_no_reason_to_replace_the_connection_to_a_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster) as client:
         await client.call(m.PutRequest(key=b"a"))

@@ -34,7 +34,6 @@ def proxy_of(url: str) -> Iterator[int]:
             process.kill()
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("cause", ["the next revision", "a later revision", "a reconnection"])
 async def test_progress_requests_are_answered_in_front_of_an_idle_etcd(cause: str, tmp_path) -> None:
@@ -60,7 +59,6 @@ async def test_progress_requests_are_answered_in_front_of_an_idle_etcd(cause: st
                 assert received == ([b"2"] if cause == "a later revision" else [b"1", b"2"])
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("write_after_seconds", [0.45, 0.55, 0.65, 0.75])
 async def test_a_write_and_a_compaction_while_a_watch_is_replaced_lose_nothing(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, write_after_seconds: float

@@ -235,7 +235,5 @@ async def run_scenario(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.slow
-@pytest.mark.long(when=lambda seed: seed > 0)
 def test_random_requests_get_the_same_results_through_the_proxy_and_directly(seed: int) -> None:
     simulate(lambda: run_scenario(seed), seed=seed)

@@ -21,7 +21,6 @@ async def parts_of(client, request):
         return parts
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"limit": 4}, {"limit": 1}, {"count_only": True}, {"key": b"z"}], ids=str)
 async def test_the_final_range_stream_message_contains_the_header_and_the_last_key(autojump_clock: MockClock, options):
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy:

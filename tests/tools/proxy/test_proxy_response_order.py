@@ -198,7 +198,6 @@ async def renew_leases(client, numbers):
         assert sorted([(await stream.receive()).ID for _ in leases]) == sorted(leases)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 async def test_eight_clients_get_their_own_responses_through_the_real_proxy_of_etcd(tmp_path):
     member = lone_member("trioetcd", tmp_path)

@@ -36,7 +36,6 @@ async def http(cluster: MemoryCluster, *request: object) -> Response:
         await connection.aclose()
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     "change",
     [None, m.AuthUserDeleteRequest(name="alice"), m.AuthUserRevokeRoleRequest(name="alice", role="r")],
@@ -104,7 +103,6 @@ async def test_new_watches_get_all_events_after_the_cluster_is_restored_to_an_ol
             assert [response.header.revision for response in await drain(new)] == [3]
 
 
-@pytest.mark.slow
 async def test_keep_alives_on_one_stream_are_forwarded_concurrently(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.05) as proxy:
         leases = range(1, 501)
@@ -116,7 +114,6 @@ async def test_keep_alives_on_one_stream_are_forwarded_concurrently(autojump_clo
             assert [(one.ID, one.TTL) for one in await drain(stream)] == [(lease, 5) for lease in leases]
 
 
-@pytest.mark.slow
 async def test_one_stream_can_have_thousands_of_watches_on_one_key(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
         for _ in range(2999):
@@ -127,7 +124,6 @@ async def test_one_stream_can_have_thousands_of_watches_on_one_key(autojump_cloc
         assert sorted(response.watch_id for response in await drain(stream)) == list(range(3000))
 
 
-@pytest.mark.slow
 async def test_a_slow_watch_client_catches_up_without_delaying_other_clients(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(1) as cluster,
@@ -175,7 +171,6 @@ async def test_progress_notifications_reach_idle_watches_that_requested_them(aut
             assert sorted(response.watch_id for response in await drain(stream)) == notified
 
 
-@pytest.mark.slow
 async def test_the_watch_progress_revision_never_decreases_after_failover_to_a_lagging_member(
     autojump_clock: MockClock,
 ) -> None:
@@ -211,7 +206,6 @@ async def test_large_watch_responses_are_split_if_the_fragment_option_is_set(aut
             assert [(len(one.events), one.fragment) for one in await drain(stream)] == [(3, True), (2, False)]
 
 
-@pytest.mark.slow
 async def test_requests_with_require_leader_fail_while_the_cluster_has_no_leader(autojump_clock: MockClock) -> None:
     async with (
         MemoryCluster(2) as cluster,
@@ -237,7 +231,6 @@ async def test_requests_with_require_leader_fail_while_the_cluster_has_no_leader
         assert values(await drain(patient)) == [b"1", b"1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("requires_leader", [False, True])
 async def test_watches_fail_over_from_a_partitioned_member(autojump_clock: MockClock, requires_leader: bool) -> None:
     async with (
@@ -345,7 +338,6 @@ async def test_a_progress_response_that_overtakes_events_does_not_discard_them(
         assert values(await drain(stream)) == [b"1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("request_", [m.RangeRequest(key=b"a"), m.PutRequest(key=b"a")], ids=["read", "write"])
 async def test_a_missing_leader_is_reported_while_the_other_members_are_down(
     autojump_clock: MockClock, request_: object
@@ -358,7 +350,6 @@ async def test_a_missing_leader_is_reported_while_the_other_members_are_down(
             await proxy.call(request_, requires_leader=True)
 
 
-@pytest.mark.slow
 async def test_a_watch_that_outlasted_an_outage_still_leaves_a_partitioned_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(3) as cluster, proxied(cluster) as proxy, proxy.stream(create()) as stream:
         await stream.receive()
@@ -374,7 +365,6 @@ async def test_a_watch_that_outlasted_an_outage_still_leaves_a_partitioned_membe
         assert values(await drain(stream)) == [b"1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 async def test_keep_alives_leave_a_frozen_member(autojump_clock: MockClock, count: int) -> None:
     async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
@@ -388,7 +378,6 @@ async def test_keep_alives_leave_a_frozen_member(autojump_clock: MockClock, coun
             assert [(one.ID, one.TTL) for one in await drain(stream, 1.5)] == [(lease, 5) for lease in leases]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("delay", ["slow member", "busy proxy"])
 async def test_keep_alives_are_not_repeated_to_a_member_that_responds(autojump_clock: MockClock, delay: str) -> None:
     """Repeating them would add to the overload that delays them."""
@@ -418,7 +407,6 @@ async def renew_after(proxy: RawClient, lease: int, seconds: float = 0) -> None:
         assert (await stream.receive()).TTL == 60
 
 
-@pytest.mark.slow
 async def test_keep_alives_are_not_repeated_while_they_queue_behind_those_of_other_clients(
     autojump_clock: MockClock,
 ) -> None:
@@ -447,7 +435,6 @@ async def test_a_keep_alive_outlasts_a_repeat_that_cannot_connect(autojump_clock
         cluster.network.resume(member.name)
 
 
-@pytest.mark.slow
 async def test_a_keep_alive_outlasts_a_repeat_that_a_learner_refuses(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster:
         member = await cluster.wait_leader()
@@ -483,7 +470,6 @@ async def test_a_keep_alive_times_out_at_a_member_that_responds_only_to_pings(
             assert not held
 
 
-@pytest.mark.slow
 async def test_keep_alives_do_not_time_out_while_responses_arrive(autojump_clock: MockClock) -> None:
     async with MemoryCluster(1) as cluster, proxied(cluster, rtt=0.25, receive_bytes=10) as proxy:
         member, leases = await cluster.wait_leader(), range(1, 33)
@@ -498,7 +484,6 @@ async def test_keep_alives_do_not_time_out_while_responses_arrive(autojump_clock
         assert trio.current_time() - sent_at > 30
 
 
-@pytest.mark.slow
 async def test_a_final_error_of_a_repeat_does_not_wait_for_the_frozen_member(autojump_clock: MockClock) -> None:
     async with MemoryCluster(2) as cluster, proxied(cluster) as proxy:
         await set_up(cluster.members[0])

@@ -1,7 +1,5 @@
 """Operator mistakes with one source and two standbys.
 
-    python -m tests.tools.standby.mistakes --seed 100 --count 20
-
 Every write replaces one key under `tip/` with a new one, so it leaves no evidence behind, and the test knows the exact
 ancestry of each cluster's data. After each step it checks three rules:
 
@@ -14,7 +12,6 @@ At the end, it follows the advice in the error messages until every standby is i
 """
 
 import re
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -25,7 +22,6 @@ from random import Random
 
 import trio
 
-from tests.harness.seeds import run_seeds
 from tests.tools.standby.rig import (
     Pair,
     copy_disks,
@@ -324,7 +320,3 @@ def run_seed(seed: int) -> Counter[str]:
     with tempfile.TemporaryDirectory() as folder:
         simulate(run, Path(folder), seed=seed)
     return reached
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

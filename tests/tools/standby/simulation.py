@@ -1,12 +1,9 @@
 """Failover to a standby and back, with faults in both clusters and at every step of the commands.
 
-    python -m tests.tools.standby.simulation --seed 100 --count 20
-
 `history.py` checks the invariants as requests are applied. This module drives the clusters, and checks what the clients
 and the operators were told.
 """
 
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -19,7 +16,6 @@ from typing import Any
 
 import trio
 
-from tests.harness.seeds import run_seeds
 from tests.node.faults import Faults, mend
 from tests.tools.standby.history import History
 from tests.tools.standby.rig import Pair, machine_of, open_pair, random_write
@@ -337,7 +333,3 @@ def run_seed(seed: int, kind: type[Simulation] = Simulation) -> Counter[str]:
     with tempfile.TemporaryDirectory() as folder, history.attached():
         simulate(run, Path(folder), seed=seed)
     return history.reached
-
-
-if __name__ == "__main__":
-    sys.exit(run_seeds(run_seed, __doc__))

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.compatibility.frozen.archive import HOLDERS
-from tests.harness.releases import PREVIOUS, SUPPORTED, earlier_command, extract_earlier_version
+from tests.harness.releases import SUPPORTED, earlier_command, extract_earlier_version
 from tests.harness.servers import REPOSITORY, Server, command_of, running
 from tests.manual.page import Page
 from tests.tools.standby.deployment import page
@@ -29,7 +29,7 @@ from trioetcd.client import blocking
 
 __all__ = ["page"]
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
 def use_state(page: Page, member: Server, state: str) -> None:
@@ -38,7 +38,6 @@ def use_state(page: Page, member: Server, state: str) -> None:
     shutil.copytree(page.folder / state, data)
 
 
-@pytest.mark.long
 def test_a_standby_of_0_4_0_acquires_an_identity_in_an_upgrade(page: Page) -> None:
     source, standby, _ = thawed_clusters(page, "0.4.0", "standby_without_identity")
     follow = page.blocks("Creating a standby")[2]
@@ -53,7 +52,6 @@ def test_a_standby_of_0_4_0_acquires_an_identity_in_an_upgrade(page: Page) -> No
         stop(replicator)
 
 
-@pytest.mark.long
 def test_a_resync_that_0_4_0_left_unfinished_is_finished_or_abandoned(page: Page) -> None:
     source, (member,), expected = thawed_clusters(page, "0.4.0", "unfinished_resync")
     use_state(page, member, "installing")
@@ -72,7 +70,6 @@ def test_a_resync_that_0_4_0_left_unfinished_is_finished_or_abandoned(page: Page
                 stop(replicator)
 
 
-@pytest.mark.long
 def test_a_standby_that_0_4_0_left_behind_a_compaction_is_resynced_only_with_evidence_or_consent(page: Page) -> None:
     """The source has overwritten the standby's only key, so the data cannot show that the history is the same."""
     source, (member,), expected = thawed_clusters(page, "0.4.0", "unproven_resync")
@@ -95,7 +92,6 @@ def test_a_standby_that_0_4_0_left_behind_a_compaction_is_resynced_only_with_evi
             wait_copied(page, [member], revision)
 
 
-@pytest.mark.long
 def test_a_standby_of_0_5_0_keeps_its_state_through_an_upgrade(page: Page) -> None:
     source, standby, _ = thawed_clusters(page, "0.5.0", "overtaken_standby")
     follow, (promote, unfence) = page.blocks("Creating a standby")[2], page.blocks("Promoting")
@@ -119,7 +115,6 @@ def test_a_standby_of_0_5_0_keeps_its_state_through_an_upgrade(page: Page) -> No
         assert f"Promoted at revision {revision}" in page.run(promote.replace("./switch-clients", "true"))
 
 
-@pytest.mark.long(when=lambda version: version != PREVIOUS)
 @pytest.mark.parametrize("version", HOLDERS["fence"])
 def test_a_standby_and_a_fence_survive_an_upgrade_a_rollback_and_a_forced_start(page: Page, version: str) -> None:
     source, standby, _ = thawed_clusters(page, version, "fence")

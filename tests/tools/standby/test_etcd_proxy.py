@@ -9,7 +9,7 @@ from tests.tools.standby.rig import simulated_runtime
 from trioetcd.client import Compacted, connect
 from trioetcd.tools.standby.source import Source
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture

@@ -83,7 +83,6 @@ async def restart_without_last_member(cluster: MemoryCluster) -> None:
     await trio.sleep(10)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("failing", [1, 3])
 async def test_all_members_abandon_a_resync_that_any_of_them_cannot_build(
     autojump_clock: MockClock, behind: Pair, failing: int
@@ -106,7 +105,6 @@ async def test_all_members_abandon_a_resync_that_any_of_them_cannot_build(
     assert not (await read_status(behind.standby_client)).error
 
 
-@pytest.mark.slow
 async def test_a_standby_can_be_promoted_with_its_old_data_after_an_abandoned_resync(
     autojump_clock: MockClock, behind: Pair
 ) -> None:
@@ -118,8 +116,6 @@ async def test_a_standby_can_be_promoted_with_its_old_data_after_an_abandoned_re
     assert [kv.key for kv in (await behind.standby_client.get("", prefix=True)).kvs] == [b"first"]
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["start the member", "mend the disks", "remove the member and mend the disks"])
 async def test_members_that_cannot_build_keep_running_while_another_member_is_down(
     autojump_clock: MockClock, behind: Pair, remedy: str
@@ -153,7 +149,6 @@ async def test_members_that_cannot_build_keep_running_while_another_member_is_do
     await standby.wait_converged()
 
 
-@pytest.mark.slow
 async def test_a_member_that_cannot_build_catches_up_from_a_snapshot_of_the_leader(
     autojump_clock: MockClock, behind: Pair
 ) -> None:
@@ -174,8 +169,6 @@ async def test_a_member_that_cannot_build_catches_up_from_a_snapshot_of_the_lead
     await standby.wait_converged(timeout_seconds=120)
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_members_reach_the_same_decision_through_crashes_and_failing_disks(
     autojump_clock: MockClock, behind: Pair, seed: int
@@ -205,7 +198,6 @@ async def test_members_reach_the_same_decision_through_crashes_and_failing_disks
     await standby.wait_converged(timeout_seconds=200)
 
 
-@pytest.mark.slow
 async def test_nothing_is_downloaded_while_any_member_lacks_space(autojump_clock: MockClock, behind: Pair) -> None:
     for number in range(4):
         await behind.source_client.put(f"large/{number}", bytes(1_000_000))
@@ -226,7 +218,6 @@ async def leave_spare(member: MemoryMember, spare_bytes: int) -> None:
     await trio.sleep(3)
 
 
-@pytest.mark.slow
 async def test_install_is_refused_if_a_member_has_lost_its_space(autojump_clock: MockClock, behind: Pair) -> None:
     """This also protects the standby from a replicator of 0.4.0, which checks nothing."""
     session = await StandbySession.claim(behind.standby_client)
@@ -236,7 +227,6 @@ async def test_install_is_refused_if_a_member_has_lost_its_space(autojump_clock:
         await behind.standby_client.call(StandbyRequest(Action.INSTALL, 1, session.status.sequence + 1, revision=9))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "pair_",
     [
@@ -264,7 +254,6 @@ async def test_a_client_cannot_vote(autojump_clock: MockClock, pair: Pair) -> No
         await pair.standby_client.call(StandbyRequest(102, session=-1))
 
 
-@pytest.mark.slow
 async def test_a_resync_needs_only_a_quorum(autojump_clock: MockClock, behind: Pair) -> None:
     await restart_without_last_member(behind.standby)
     async with background() as nursery:
@@ -276,7 +265,6 @@ async def test_a_resync_needs_only_a_quorum(autojump_clock: MockClock, behind: P
         await wait_resynced(behind)
 
 
-@pytest.mark.slow
 async def test_a_rejoin_needs_only_a_quorum(autojump_clock: MockClock, tmp_path: Path) -> None:
     async with open_pair(tmp_path, 3) as pair:
         async with pair.following():
@@ -290,7 +278,6 @@ async def test_a_rejoin_needs_only_a_quorum(autojump_clock: MockClock, tmp_path:
         assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["free disk space", "start the missing member"])
 async def test_members_can_be_changed_again_once_a_stuck_resync_is_resolved(
     autojump_clock: MockClock, behind: Pair, remedy: str
@@ -315,7 +302,6 @@ async def test_members_can_be_changed_again_once_a_stuck_resync_is_resolved(
     assert machine_of(standby).store.get(b"first")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("when", ["before the download", "before the install", "during the install"])
 async def test_a_rejoin_that_lacks_space_succeeds_when_it_is_repeated_with_more(
     autojump_clock: MockClock, pair: Pair, when: str
@@ -351,7 +337,6 @@ async def test_a_rejoin_that_lacks_space_succeeds_when_it_is_repeated_with_more(
     await back.wait_equal()
 
 
-@pytest.mark.slow
 async def test_an_operator_can_log_in_and_read_the_cause_during_a_stuck_resync(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:

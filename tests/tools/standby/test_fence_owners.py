@@ -31,7 +31,6 @@ async def raise_alarm(pair: Pair, alarm_id: int) -> None:
     await pair.source_client.call(m.AlarmRequest(m.AlarmAction.ACTIVATE, alarm_id, m.AlarmType.CORRUPT))
 
 
-@pytest.mark.slow
 async def test_the_replicator_of_a_twin_leaves_the_fence_in_place(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as twin, background() as nursery:
         ids = {(await read_status(one.standby_client)).header.cluster_id for one in (pair, twin)}
@@ -44,7 +43,6 @@ async def test_the_replicator_of_a_twin_leaves_the_fence_in_place(autojump_clock
         assert "fenced for another standby" in (await read_status(twin.standby_client)).error
 
 
-@pytest.mark.slow
 async def test_no_command_of_a_twin_takes_the_fence_for_its_own(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as twin:
         await pair.promote()
@@ -56,7 +54,6 @@ async def test_no_command_of_a_twin_takes_the_fence_for_its_own(autojump_clock: 
         assert await writable(twin) == []
 
 
-@pytest.mark.slow
 async def test_a_twin_rejoins_the_promoted_standby(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as twin:
         async with twin.following():
@@ -68,7 +65,6 @@ async def test_a_twin_rejoins_the_promoted_standby(autojump_clock: MockClock, pa
         assert await writable(successor) == ["standby"]
 
 
-@pytest.mark.slow
 async def test_only_unfence_lifts_a_fence_of_0_5_0(autojump_clock: MockClock, pair: Pair) -> None:
     cluster_id = (await read_status(pair.standby_client)).header.cluster_id
     async with pair.following():
@@ -93,7 +89,6 @@ async def force(pair: Pair, member: MemoryMember) -> None:
         await start_again(pair.standby)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("forces", [1, 2])
 async def test_a_standby_that_was_forced_lifts_its_earlier_fence(
     autojump_clock: MockClock, tmp_path: Path, forces: int
@@ -114,7 +109,6 @@ async def test_a_standby_that_was_forced_lifts_its_earlier_fence(
         assert await writable(pair) == ["standby"]
 
 
-@pytest.mark.slow
 async def test_a_forced_copy_leaves_a_later_fence_of_its_original(autojump_clock: MockClock, pair: Pair) -> None:
     async with open_sibling(pair, is_twin=True) as copy:
         async with pair.following():
@@ -128,7 +122,6 @@ async def test_a_forced_copy_leaves_a_later_fence_of_its_original(autojump_clock
         assert await writable(pair) == ["standby"]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_corrupt", [False, True])
 async def test_unfence_fails_while_another_alarm_stops_the_source(
     autojump_clock: MockClock, pair: Pair, is_corrupt: bool
@@ -139,7 +132,6 @@ async def test_unfence_fails_while_another_alarm_stops_the_source(
     assert await writable(pair) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "evidence"), [("trioetcd", "the source"), ("etcd", "the snapshot"), ("etcd", "the replicator")]
 )
@@ -163,7 +155,6 @@ async def test_the_alarm_of_a_removed_member_is_not_a_fence(
             assert await writable(pair) == ["standby"]
 
 
-@pytest.mark.slow
 async def test_an_alarm_that_no_known_member_raised_stays_a_fence(autojump_clock: MockClock, tmp_path: Path) -> None:
     async with open_pair(tmp_path, 3, standby_size=1) as opened:
         with without_identity(opened) as pair:

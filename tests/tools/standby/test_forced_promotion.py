@@ -40,7 +40,6 @@ async def force_with(pair: Pair, *urls: str) -> None:
         await pair.force(source=source, source_endpoints=urls)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("remedy", ["stop it", "use --fence-source"])
 async def test_forced_promotion_is_refused_while_the_source_is_writable(
     autojump_clock: MockClock, pair: Pair, remedy: str
@@ -54,7 +53,6 @@ async def test_forced_promotion_is_refused_while_the_source_is_writable(
     await pair.standby_client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_forced_promotion_needs_only_a_quorum_of_standby_members_and_cancels_watches(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -90,7 +88,6 @@ async def test_a_failed_promotion_keeps_the_source_fenced_after_a_concurrent_for
     assert await writable(pair) == ["standby"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_only_endpoint", [False, True])
 async def test_forced_promotion_is_refused_if_only_one_source_member_is_isolated(
     autojump_clock: MockClock, large_pair: Pair, is_only_endpoint: bool
@@ -115,7 +112,6 @@ async def test_forced_promotion_is_refused_if_the_source_times_out(autojump_cloc
     await pair.force(source=None)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("code", [Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE, Code.INTERNAL])
 async def test_forced_promotion_is_refused_if_the_source_returns_an_error(
     autojump_clock: MockClock, pair: Pair, code: Code
@@ -128,7 +124,6 @@ async def test_forced_promotion_is_refused_if_the_source_returns_an_error(
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_forced_promotion_succeeds_if_a_majority_of_source_members_are_down(
     autojump_clock: MockClock, large_pair: Pair
 ) -> None:
@@ -138,7 +133,6 @@ async def test_forced_promotion_succeeds_if_a_majority_of_source_members_are_dow
     await large_pair.standby_client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_forced_promotion_is_refused_while_a_running_member_cannot_list_the_others(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -165,7 +159,6 @@ async def test_forced_promotion_is_refused_while_a_running_member_cannot_list_th
         await pair.standby_client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_a_standby_over_its_quota_is_not_promoted(autojump_clock: MockClock, tmp_path: Path) -> None:
     async with open_pair(tmp_path, standby_settings={"quota_backend_bytes": 100_000}) as pair:
         async with pair.following():
@@ -194,8 +187,6 @@ async def test_an_added_but_unstarted_standby_member_does_not_block_a_forced_pro
     assert await pair.standby_client.get_value("k") == b"v"
 
 
-@pytest.mark.long(ci_cases=1)
-@pytest.mark.slow
 @pytest.mark.parametrize("replicator", ["running", "stopped", "never started"])
 async def test_forced_promotion_is_refused_if_only_the_named_source_member_has_died(
     autojump_clock: MockClock, large_pair: Pair, replicator: str
@@ -222,7 +213,6 @@ async def test_forced_promotion_is_refused_if_the_endpoints_belong_to_no_member(
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_forced_promotion_counts_members_that_were_added_later(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         added = [await pair.source.add_member() for _ in range(2)]
@@ -234,7 +224,6 @@ async def test_forced_promotion_counts_members_that_were_added_later(autojump_cl
     await force_with(pair, *(member.client_url for member in pair.source.members))
 
 
-@pytest.mark.slow
 async def test_forced_promotion_recognizes_an_endpoint_that_only_the_replicator_has_used(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -246,7 +235,6 @@ async def test_forced_promotion_recognizes_an_endpoint_that_only_the_replicator_
         await pair.standby_client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_forced_promotion_is_refused_while_changes_arrive_by_another_route(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -258,7 +246,6 @@ async def test_forced_promotion_is_refused_while_changes_arrive_by_another_route
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_a_running_learner_does_not_keep_the_source_from_counting_as_lost(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

@@ -7,8 +7,6 @@ from tests.harness.mistakes import configure
 from tests.tools.standby.rig import Pair, machine_of, start_again, stop_all
 from trioetcd.testing.cluster import MemoryCluster
 
-pytestmark = pytest.mark.slow
-
 
 async def force(cluster: MemoryCluster) -> None:
     await stop_all(cluster)

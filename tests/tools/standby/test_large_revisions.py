@@ -13,8 +13,6 @@ from trioetcd.api import messages as m
 from trioetcd.client.blocks import background
 from trioetcd.scheduling.slicing import SliceSize
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
@@ -36,7 +34,6 @@ async def delete(pair: Pair, *, compacts: bool) -> int:
     return revision
 
 
-@pytest.mark.long(when=lambda compacts: compacts)
 @pytest.mark.parametrize("compacts", [False, True])
 async def test_a_standby_resyncs_once_and_can_be_promoted(autojump_clock, pair: Pair, compacts: bool) -> None:
     async with pair.following():
@@ -48,7 +45,6 @@ async def test_a_standby_resyncs_once_and_can_be_promoted(autojump_clock, pair: 
     assert (await pair.promote()).verified_revision == revision
 
 
-@pytest.mark.long(when=lambda compacts: compacts)
 @pytest.mark.parametrize("compacts", [False, True])
 async def test_a_backup_continues_in_one_new_generation(
     autojump_clock, pair: Pair, monkeypatch, compacts: bool

@@ -25,7 +25,6 @@ async def promoted(tmp_path: Path) -> AsyncIterator[MemoryCluster]:
         yield pair.standby
 
 
-@pytest.mark.slow
 async def test_wiped_members_refuse_to_start_as_a_new_cluster(
     autojump_clock: MockClock, promoted: MemoryCluster
 ) -> None:
@@ -37,7 +36,6 @@ async def test_wiped_members_refuse_to_start_as_a_new_cluster(
             await member.start()
 
 
-@pytest.mark.slow
 async def test_a_replaced_member_joins_with_its_old_start_command(
     autojump_clock: MockClock, promoted: MemoryCluster
 ) -> None:

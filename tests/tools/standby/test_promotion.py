@@ -26,7 +26,6 @@ from trioetcd.tools.standby.promotion import PromotionFailed
 from trioetcd.tools.standby.session import NotStandby, StandbySession
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("hash_seconds", [10, -1], ids=["hash before opening", "hash after opening"])
 async def test_all_changes_committed_before_the_source_is_fenced_reach_the_standby(
     autojump_clock: MockClock, pair: Pair, hash_seconds: float
@@ -51,7 +50,6 @@ async def test_all_changes_committed_before_the_source_is_fenced_reach_the_stand
         await unfence(**pair.arguments)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("switch", [None, trio.lowlevel.checkpoint], ids=["no switch", "a client is not switched"])
 async def test_a_lock_on_the_source_is_lost_before_the_standby_gives_it_away(autojump_clock, pair, switch) -> None:
     holders = []
@@ -74,7 +72,6 @@ async def test_a_lock_on_the_source_is_lost_before_the_standby_gives_it_away(aut
             assert holders == []
 
 
-@pytest.mark.slow
 async def test_no_member_of_a_retired_source_claims_to_be_current(autojump_clock, pair) -> None:
     lease = (await pair.source_client.lease_grant(3600)).ID
     revision = (await pair.source_client.put("k", "old")).header.revision
@@ -94,7 +91,6 @@ async def test_no_member_of_a_retired_source_claims_to_be_current(autojump_clock
             assert (await client.get("k", **options)).kvs[0].value == b"old"
 
 
-@pytest.mark.slow
 async def test_a_distant_source_is_retired_after_a_switch(autojump_clock, pair) -> None:
     async def send_slowly(request: object) -> object:
         await trio.sleep(0.6)
@@ -107,7 +103,6 @@ async def test_a_distant_source_is_retired_after_a_switch(autojump_clock, pair) 
         await pair.source_client.get("first")
 
 
-@pytest.mark.slow
 async def test_a_retired_source_does_not_claim_to_delete_a_user(autojump_clock, pair) -> None:
     await pair.source_client.call(m.AuthUserAddRequest(name="app", password="pw"))
     await pair.promote()
@@ -116,7 +111,6 @@ async def test_a_retired_source_does_not_claim_to_delete_a_user(autojump_clock, 
     assert [user.name for user in machine_of(pair.source).auth.users()] == ["app"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("switch", [None, trio.lowlevel.checkpoint])
 async def test_a_user_that_is_deleted_just_before_the_source_retires_does_not_return(autojump_clock, pair, switch):
     async def delete_before_the_second_fence(request: object) -> object:
@@ -131,7 +125,6 @@ async def test_a_user_that_is_deleted_just_before_the_source_retires_does_not_re
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_a_lagging_member_of_a_retired_source_does_not_claim_to_delete_a_user(autojump_clock, tmp_path):
     async with open_pair(tmp_path, 3, standby_size=1) as pair, trio.open_nursery() as nursery:
         await pair.source_client.call(m.AuthUserAddRequest(name="app", password="pw"))
@@ -152,7 +145,6 @@ async def test_a_lagging_member_of_a_retired_source_does_not_claim_to_delete_a_u
         pair.source.heal()
 
 
-@pytest.mark.slow
 async def test_a_source_with_leases_is_refused_if_any_of_its_members_cannot_retire(autojump_clock, pair, monkeypatch):
     async def read_status(client):
         status = await read_any_status(client)
@@ -165,7 +157,6 @@ async def test_a_source_with_leases_is_refused_if_any_of_its_members_cannot_reti
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_a_user_that_is_deleted_during_the_switch_does_not_return_on_the_standby(autojump_clock, pair) -> None:
     await enable_auth(pair.source_client)
     await pair.source_client.call(m.AuthUserAddRequest(name="app", password="pw"))
@@ -175,7 +166,6 @@ async def test_a_user_that_is_deleted_during_the_switch_does_not_return_on_the_s
     assert [user.name for user in machine_of(pair.standby).auth.users()] == ["root"]
 
 
-@pytest.mark.slow
 async def test_a_promotion_that_fails_costs_no_client_its_lease(autojump_clock, pair) -> None:
     async def refuse(_: object) -> object:
         raise EtcdError(Code.INTERNAL, "injected")
@@ -190,7 +180,6 @@ async def test_a_promotion_that_fails_costs_no_client_its_lease(autojump_clock, 
             assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["switch", "end the leases"])
 async def test_a_source_that_would_keep_renewing_leases_needs_a_switch(autojump_clock, pair, remedy) -> None:
     async def like_etcd(_: object) -> object:
@@ -208,7 +197,6 @@ async def test_a_source_that_would_keep_renewing_leases_needs_a_switch(autojump_
     assert await writable(pair) == ["standby"]
 
 
-@pytest.mark.slow
 async def test_lease_timers_start_at_promotion(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await pair.source_client.put("leased", "v", lease=(await pair.source_client.lease_grant(10)).ID)
@@ -220,7 +208,6 @@ async def test_lease_timers_start_at_promotion(autojump_clock: MockClock, pair: 
     assert await pair.standby_client.get_value("leased") is None
 
 
-@pytest.mark.slow
 async def test_the_source_is_unfenced_if_the_switch_script_times_out(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await trio.sleep(1)
@@ -229,7 +216,6 @@ async def test_the_source_is_unfenced_if_the_switch_script_times_out(autojump_cl
         assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("code", [Code.INTERNAL, Code.UNKNOWN])
 async def test_the_source_is_unfenced_despite_an_unexplained_error(
     autojump_clock: MockClock, pair: Pair, code: Code
@@ -265,7 +251,6 @@ async def test_promotion_fails_before_fencing_the_source_if_the_standby_data_has
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_a_delayed_request_to_make_the_standby_writable_is_rejected_after_a_promotion_rollback(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -293,7 +278,6 @@ async def test_promotion_succeeds_if_the_response_to_enabling_standby_writes_is_
     assert await writable(pair) == ["standby"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("winner", ["source", "standby"])
 async def test_the_source_stays_fenced_if_the_promotion_outcome_is_unknown(
     autojump_clock: MockClock, pair: Pair, winner: str
@@ -306,7 +290,6 @@ async def test_the_source_stays_fenced_if_the_promotion_outcome_is_unknown(
     assert await writable(pair) == [winner]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("winner", ["source", "standby"])
 async def test_exactly_one_cluster_is_writable_after_a_promotion_races_with_unfence_or_promote(
     autojump_clock: MockClock, pair: Pair, winner: str
@@ -354,7 +337,6 @@ async def test_promotion_fails_if_the_fence_alarm_is_disarmed_right_after_being_
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_rearmed", [False, True])
 async def test_promotion_fails_if_the_fence_alarm_is_disarmed_while_the_switch_script_runs(
     autojump_clock: MockClock, pair: Pair, is_rearmed: bool
@@ -388,7 +370,6 @@ async def test_unfencing_is_reported_as_failed_if_the_source_endpoint_now_routes
         await pair.promote(source=gateway, switch=trio.sleep_forever, pause_seconds_max=1)
 
 
-@pytest.mark.slow
 async def test_rollback_unfences_the_source_even_if_the_fence_request_was_delayed(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -398,7 +379,6 @@ async def test_rollback_unfences_the_source_even_if_the_fence_request_was_delaye
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_a_delayed_fence_request_is_undone_if_the_promotion_was_rolled_back(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -411,7 +391,6 @@ async def test_a_delayed_fence_request_is_undone_if_the_promotion_was_rolled_bac
         assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_a_failed_retry_reports_that_the_source_is_still_fenced_by_an_earlier_promotion_attempt(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -425,7 +404,6 @@ async def test_a_failed_retry_reports_that_the_source_is_still_fenced_by_an_earl
     assert await writable(pair) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "has_auth", "is_refused"),
     [
@@ -446,7 +424,6 @@ async def test_promotion_is_refused_if_fencing_would_disable_permission_checks_o
     assert await writable(pair) == ["source" if is_refused else "standby"]
 
 
-@pytest.mark.slow
 async def test_promotion_with_allow_unsafe_fence_does_not_copy_auth_changes_made_after_fencing(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

@@ -43,7 +43,6 @@ async def disarm(client: Client) -> None:
         await client.call(m.AlarmRequest(m.AlarmAction.DEACTIVATE, one.memberID, one.alarm))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["repair", "force"])
 @pytest.mark.parametrize("names_member", [True, False], ids=["one member differs", "no majority agrees"])
 async def test_a_corrupt_source_is_repaired_or_abandoned(
@@ -68,7 +67,6 @@ async def test_a_corrupt_source_is_repaired_or_abandoned(
         assert (await writable(pair), await pair.standby_client.get_value("k")) == (["standby"], b"v")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "remedy", ["Upgrade the source", "pass --allow-unsafe-fence", "stop the source and use --force"]
 )
@@ -93,7 +91,6 @@ async def test_a_source_whose_fence_is_unsafe_can_be_replaced_in_three_ways(
     await pair.standby_client.put("k", "v")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("winner", ["source", "standby"])
 @pytest.mark.parametrize("cause", ["may have been promoted", "could not be lifted", "still fenced by another attempt"])
 async def test_a_fence_that_a_failed_promotion_leaves_is_resolved_by_either_command(
@@ -120,7 +117,6 @@ async def test_a_fence_that_a_failed_promotion_leaves_is_resolved_by_either_comm
     assert await getattr(pair, f"{winner}_client").get_value("k") == b"v"
 
 
-@pytest.mark.slow
 async def test_unfence_lifts_a_fence_that_arrives_after_the_promotion_gave_up(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -132,7 +128,6 @@ async def test_unfence_lifts_a_fence_that_arrives_after_the_promotion_gave_up(
     assert await writable(pair) == ["source"]
 
 
-@pytest.mark.slow
 async def test_omitting_the_endpoints_forces_a_promotion_although_the_source_may_have_a_quorum(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -146,7 +141,6 @@ async def test_omitting_the_endpoints_forces_a_promotion_although_the_source_may
         assert await pair.standby_client.get_value("first") == b"1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_standby_that_rejects_the_new_password_is_updated_with_both_passwords(
     autojump_clock: MockClock, pair: Pair, is_compacted: bool
@@ -163,7 +157,6 @@ async def test_a_standby_that_rejects_the_new_password_is_updated_with_both_pass
         assert (await renewed.get("later", serializable=True)).kvs[0].value == b"1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["--trust-source", "--discard-local-data"])
 async def test_a_key_that_changes_just_before_the_download_needs_either_confirmation(
     autojump_clock: MockClock, pair: Pair, remedy: str
@@ -183,7 +176,6 @@ async def test_a_key_that_changes_just_before_the_download_needs_either_confirma
             pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["diverged standby", "fenced former source"])
 async def test_a_snapshot_that_is_saved_before_discarding_restores_the_discarded_data(
     autojump_clock: MockClock, pair: Pair, tmp_path: Path, state: str
@@ -209,7 +201,6 @@ async def test_a_snapshot_that_is_saved_before_discarding_restores_the_discarded
     assert not machine_of(pair.standby).standby.active
 
 
-@pytest.mark.slow
 async def test_a_standby_is_discarded_in_favor_of_an_unrelated_source(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await trio.sleep(1)
@@ -223,7 +214,6 @@ async def test_a_standby_is_discarded_in_favor_of_an_unrelated_source(autojump_c
             await client.put("k", "v")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["trioetcd compaction 3", "trioetcd standby init"])
 async def test_a_former_source_with_its_own_users_is_discarded_in_either_way(
     autojump_clock: MockClock, pair: Pair, remedy: str
@@ -243,7 +233,6 @@ async def test_a_former_source_with_its_own_users_is_discarded_in_either_way(
         await pair.source_client.put("k", "later")
 
 
-@pytest.mark.slow
 async def test_a_resync_continues_once_the_alarm_that_exposes_the_sources_users_is_gone(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

@@ -32,7 +32,6 @@ from trioetcd.tools.standby.session import read_status
 from trioetcd.tools.standby.snapshots import make_standby
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_identity", [True, False])
 @pytest.mark.parametrize("mistake", ["wipe", "restore", "roll back"])
 async def test_a_source_that_lost_data_and_left_no_trace_does_not_erase_the_standby(
@@ -57,7 +56,6 @@ async def test_a_source_that_lost_data_and_left_no_trace_does_not_erase_the_stan
             await pair.source_client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_a_source_that_is_wiped_just_before_the_download_does_not_erase_the_standby(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -78,7 +76,6 @@ async def test_a_source_that_is_wiped_just_before_the_download_does_not_erase_th
     await pair.wait_equal()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_identity", [True, False])
 async def test_a_wiped_source_that_was_compacted_at_the_standbys_revision_is_not_followed(
     autojump_clock: MockClock, pair: Pair, has_identity: bool
@@ -96,7 +93,6 @@ async def test_a_wiped_source_that_was_compacted_at_the_standbys_revision_is_not
     assert (after.header.revision, after.synced_ms) == (27, before.synced_ms)
 
 
-@pytest.mark.slow
 async def test_writes_that_precede_a_new_leaders_branch_leave_the_standby_with_proof(
     autojump_clock: MockClock, tmp_path, monkeypatch
 ) -> None:
@@ -120,7 +116,6 @@ async def test_writes_that_precede_a_new_leaders_branch_leave_the_standby_with_p
             pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("event", ["elections", "restore", "restore with a bump"])
 async def test_a_source_that_still_has_all_data_resyncs_the_standby_without_confirmation(
     autojump_clock: MockClock, pair: Pair, event: str
@@ -146,7 +141,6 @@ async def test_a_source_that_still_has_all_data_resyncs_the_standby_without_conf
     await pair.promote()
 
 
-@pytest.mark.slow
 async def test_a_source_without_identity_resyncs_the_standby_if_no_key_is_lost_or_it_is_trusted(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -168,7 +162,6 @@ async def test_a_source_without_identity_resyncs_the_standby_if_no_key_is_lost_o
             pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source_revision", [3, 40])
 async def test_the_remedies_work_if_the_source_is_not_compacted_past_the_standby(
     autojump_clock: MockClock, pair: Pair, source_revision: int

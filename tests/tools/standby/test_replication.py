@@ -36,7 +36,6 @@ from trioetcd.tools.standby.snapshots import make_standby
 NEXT = Changes(revisions=[Revision(3, [Put(b"next", b"v", 0, 3, 1)])])
 
 
-@pytest.mark.slow
 async def test_revisions_leases_and_compactions_are_copied(autojump_clock: MockClock, pair: Pair) -> None:
     random, client = Random(1), pair.source_client
     async with pair.following():
@@ -54,7 +53,6 @@ async def test_revisions_leases_and_compactions_are_copied(autojump_clock: MockC
     assert (await read_status(pair.standby_client)).verified_revision == store.revision > 80
 
 
-@pytest.mark.slow
 async def test_users_and_passwords_are_copied(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await enable_auth(pair.source_client)
@@ -92,7 +90,6 @@ async def test_a_standby_refuses_writes_and_linearizable_reads(autojump_clock: M
     assert (await client.get("first", serializable=True)).kvs[0].value == b"1"
 
 
-@pytest.mark.slow
 async def test_leases_do_not_expire_on_the_standby_while_the_replicator_is_down(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -105,7 +102,6 @@ async def test_leases_do_not_expire_on_the_standby_while_the_replicator_is_down(
     assert not machine_of(pair.standby).leases
 
 
-@pytest.mark.slow
 async def test_a_large_deletion_is_replicated_as_a_single_revision(autojump_clock: MockClock, tmp_path: Path) -> None:
     """Long keys make a deletion exceed one request. Interleaved keys keep a lease from looking like a range."""
     async with open_pair(tmp_path, max_txn_ops=1000, slice_size=SliceSize(deletions=100)) as pair, pair.following():
@@ -121,7 +117,6 @@ async def test_a_large_deletion_is_replicated_as_a_single_revision(autojump_cloc
             assert [len(await watch.next_revision_events()) for _ in range(3)] == [350, 950, 1]
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("bump", [0, 1000])
 async def test_a_source_compacted_at_its_latest_revision_can_be_replicated(
     autojump_clock: MockClock, pair: Pair, bump: int
@@ -135,7 +130,6 @@ async def test_a_source_compacted_at_its_latest_revision_can_be_replicated(
     assert (await pair.promote()).verified_revision == 3 + bump
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("token", "values", "message"),
     [
@@ -224,7 +218,6 @@ async def test_an_invalid_batch_of_changes_is_rejected_entirely(autojump_clock: 
     assert machine_of(pair.standby).store.get(b"next") is None
 
 
-@pytest.mark.slow
 async def test_a_second_replicator_takes_over_only_after_the_first_stops(autojump_clock: MockClock, pair: Pair) -> None:
     async with trio.open_nursery() as nursery:
         async with pair.following():
@@ -237,7 +230,6 @@ async def test_a_second_replicator_takes_over_only_after_the_first_stops(autojum
         await pair.promote()  # ends the spare replicator
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("side", ["source", "standby"])
 async def test_the_standby_catches_up_on_a_large_revision_over_a_slow_link(
     autojump_clock: MockClock, pair: Pair, side: str
@@ -252,7 +244,6 @@ async def test_the_standby_catches_up_on_a_large_revision_over_a_slow_link(
         )
 
 
-@pytest.mark.slow
 async def test_the_replicator_reports_a_rejected_password_and_resumes_with_the_correct_password(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -270,7 +261,6 @@ async def test_the_replicator_reports_a_rejected_password_and_resumes_with_the_c
         assert not (await read_status(renewed)).error
 
 
-@pytest.mark.slow
 async def test_replicator_health_and_lag_reflect_a_source_outage_and_recovery(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -288,7 +278,6 @@ async def test_replicator_health_and_lag_reflect_a_source_outage_and_recovery(
         assert (follower.problem, follower.lag_seconds < 1) == ("", True)
 
 
-@pytest.mark.slow
 async def test_a_leader_that_opens_no_branch_delays_only_the_first_check_of_its_term(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -308,7 +297,6 @@ async def test_a_leader_that_opens_no_branch_delays_only_the_first_check_of_its_
             assert machine_of(pair.standby).store.revision == revision
 
 
-@pytest.mark.slow
 async def test_a_standby_that_restarts_without_its_data_is_not_taken_for_promoted(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -322,7 +310,6 @@ async def test_a_standby_that_restarts_without_its_data_is_not_taken_for_promote
             await pair.follow()
 
 
-@pytest.mark.slow
 async def test_the_follower_returns_after_a_promotion(autojump_clock: MockClock, pair: Pair) -> None:
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:

@@ -38,7 +38,6 @@ def staged_chunks(pair: Pair) -> int:
     return len([*machine_of(pair.standby).engine.range(META_STANDBY_SNAPSHOT, prefix_end(META_STANDBY_SNAPSHOT))])
 
 
-@pytest.mark.slow
 async def test_a_standby_resyncs_after_the_source_compacts_past_its_revision(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
@@ -67,7 +66,6 @@ async def test_a_standby_resyncs_after_the_source_compacts_past_its_revision(
         await pair.promote()
 
 
-@pytest.mark.slow
 async def test_the_standby_survives_a_power_loss_at_any_point_of_installing_a_snapshot(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -133,7 +131,6 @@ async def test_resync_with_an_invalid_snapshot_fails_and_keeps_the_standby_data(
     assert await pair.standby_client.get_value("first") == b"1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("evidence", ["bump", "different key", "seen going back"])
 async def test_a_source_restored_from_backup_overwrites_the_standby_only_with_confirmation(
     autojump_clock: MockClock, pair: Pair, evidence: str
@@ -158,7 +155,6 @@ async def test_a_source_restored_from_backup_overwrites_the_standby_only_with_co
         await pair.source.client.put("k", "v")
 
 
-@pytest.mark.slow
 async def test_a_resync_that_reuses_revisions_leaves_no_cached_list_behind(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -180,7 +176,6 @@ async def test_a_resync_that_reuses_revisions_leaves_no_cached_list_behind(
     assert await read_standby() == {(3, b"new")}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_the_old_source_rejoins_as_a_standby_and_fails_back_after_a_fenced_promotion(
     autojump_clock: MockClock, pair: Pair, is_compacted: bool
@@ -200,7 +195,6 @@ async def test_the_old_source_rejoins_as_a_standby_and_fails_back_after_a_fenced
     assert await pair.source_client.get_value("leased") == b"v"
 
 
-@pytest.mark.slow
 async def test_rejoin_after_a_forced_promotion_needs_confirmation_to_discard_unreplicated_writes(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -234,7 +228,6 @@ async def test_rejoin_needs_confirmation_if_a_user_was_added_after_fencing(
         await pair.reversed().rejoin(may_discard=True)
 
 
-@pytest.mark.slow
 async def test_rejoin_fails_rather_than_discard_a_concurrent_write_to_the_old_source(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -252,7 +245,6 @@ async def test_rejoin_fails_rather_than_discard_a_concurrent_write_to_the_old_so
     await pair.reversed().rejoin(may_discard=True)  # the clients have stopped
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_promoted", [False, True])
 async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluster(
     autojump_clock: MockClock, pair: Pair, is_promoted: bool
@@ -265,7 +257,6 @@ async def test_rejoin_with_swapped_endpoints_does_not_demote_the_writable_cluste
     await (pair.reversed() if is_promoted else pair).rejoin()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "is_behind"), [(1, False), (1, True), (3, False), (3, True)])
 async def test_rejoin_on_a_slow_disk_recognizes_its_own_repeated_requests(
     autojump_clock: MockClock, tmp_path: Path, size: int, is_behind: bool
@@ -286,7 +277,6 @@ async def test_rejoin_on_a_slow_disk_recognizes_its_own_repeated_requests(
         assert (await read_status(back.standby_client)).active
 
 
-@pytest.mark.slow
 async def test_rejoin_resends_a_lost_demotion_that_follows_a_lost_response(
     autojump_clock: MockClock, pair: Pair
 ) -> None:

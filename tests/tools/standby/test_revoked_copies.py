@@ -16,7 +16,7 @@ from trioetcd.api import messages as m
 from trioetcd.cli import main
 from trioetcd.client import blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 GRANT = m.AuthUserGrantRoleRequest(user="copier", role="root")
 REVOKE = m.AuthUserRevokeRoleRequest(name="copier", role="root")

@@ -13,7 +13,7 @@ from tests.manual.page import Page
 from trioetcd.api.standby import StandbyRequest
 from trioetcd.client import EtcdError, PermissionDenied, Tls, blocking
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(900), pytest.mark.slow]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
 
 class Operator:

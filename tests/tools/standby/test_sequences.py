@@ -5,8 +5,6 @@ import pytest
 from tests.tools.standby.sequences import VERBS, search
 
 
-@pytest.mark.slow
-@pytest.mark.long  # the release check `standby-sequences` runs more of this
 @pytest.mark.timeout(900)
 def test_no_two_commands_make_two_clusters_writable_or_lose_a_write() -> None:
     reached = search("twins", 2)

@@ -47,7 +47,6 @@ async def family(request: pytest.FixtureRequest, pair: Pair) -> AsyncIterator[Fa
             yield Family(first, second)
 
 
-@pytest.mark.slow
 async def test_a_standby_reports_its_siblings_fence_and_then_follows_the_sibling(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -68,8 +67,6 @@ async def test_a_standby_reports_its_siblings_fence_and_then_follows_the_sibling
     assert await writable(family.successor) == ["standby"]
 
 
-@pytest.mark.long(ci_cases=3)
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["fenced", "stopped", "unchecked", "wiped and stopped"])
 async def test_the_second_standby_is_promoted_only_if_the_operator_ignores_the_fence(
     autojump_clock: MockClock, family: Family, source: str
@@ -94,7 +91,6 @@ async def test_the_second_standby_is_promoted_only_if_the_operator_ignores_the_f
     await second.standby_client.put("k", "v")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_following", [False, True])
 async def test_a_source_that_has_rejoined_as_a_standby_counts_as_fenced(
     autojump_clock: MockClock, pair: Pair, is_following: bool
@@ -113,7 +109,6 @@ async def test_a_source_that_has_rejoined_as_a_standby_counts_as_fenced(
         await second.force(ignores_fence=True)
 
 
-@pytest.mark.slow
 async def test_the_report_ends_when_the_siblings_promotion_is_rolled_back(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -128,7 +123,6 @@ async def test_the_report_ends_when_the_siblings_promotion_is_rolled_back(
         assert not (await read_status(second.standby_client)).error
 
 
-@pytest.mark.slow(quick_cases=1)
 async def test_only_one_of_two_concurrent_forced_promotions_from_a_corrupt_source_succeeds(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -148,7 +142,6 @@ async def test_only_one_of_two_concurrent_forced_promotions_from_a_corrupt_sourc
     assert await writable(first) == ["standby"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["follow", "rejoin"])
 @pytest.mark.parametrize("is_forced", [False, True])
 async def test_a_standby_that_is_behind_its_promoted_sibling_needs_no_confirmation(
@@ -167,7 +160,6 @@ async def test_a_standby_that_is_behind_its_promoted_sibling_needs_no_confirmati
         await first.standby_client.put("later", "v")
 
 
-@pytest.mark.slow
 async def test_a_standby_that_is_ahead_of_its_promoted_sibling_needs_confirmation(
     autojump_clock: MockClock, family: Family
 ) -> None:
@@ -187,7 +179,6 @@ async def test_a_standby_that_is_ahead_of_its_promoted_sibling_needs_confirmatio
         pass
 
 
-@pytest.mark.slow
 async def test_a_sibling_that_was_promoted_from_etcd_and_has_compacted_is_followed_if_it_is_trusted(
     autojump_clock: MockClock, pair: Pair
 ) -> None:
@@ -204,7 +195,6 @@ async def test_a_sibling_that_was_promoted_from_etcd_and_has_compacted_is_follow
                 pass
 
 
-@pytest.mark.slow
 async def test_a_standby_resyncs_after_wrong_endpoints_are_corrected(autojump_clock: MockClock, pair: Pair) -> None:
     async with pair.following():
         await pair.source_client.put("k", "v")
@@ -216,7 +206,6 @@ async def test_a_standby_resyncs_after_wrong_endpoints_are_corrected(autojump_cl
         pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_compacted", [False, True])
 async def test_a_standby_that_is_created_from_a_standbys_snapshot_follows_the_source(
     autojump_clock: MockClock, pair: Pair, is_compacted: bool

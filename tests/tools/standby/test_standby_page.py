@@ -32,7 +32,7 @@ from trioetcd.storage.wal.segment import SEGMENT_BYTES
 
 __all__ = ["page"]  # fixtures
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.slow]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 FAILING_SWITCHES = (
     ("exit 3", 1),
@@ -76,7 +76,6 @@ def wait_error(standby: blocking.Client) -> str:
     return wait_for(lambda: standby.call(request).error or None, "an error in the status", seconds_max=90, every=0.5)
 
 
-@pytest.mark.long
 def test_kube_apiserver_migrates_from_etcd_and_back_under_load_without_losing_events(page: Page) -> None:
     source = cluster_of("newest-etcd", page.folder / "source", count=3)
     standby = cluster_of("trioetcd", page.folder / "standby", count=3)
@@ -112,7 +111,6 @@ def test_kube_apiserver_migrates_from_etcd_and_back_under_load_without_losing_ev
     assert load.events == {name: LIFECYCLE for names in load.completed for name in names}
 
 
-@pytest.mark.long(when=lambda kind: kind == "etcd")
 @pytest.mark.parametrize("kind", ["etcd", "newest-etcd"])
 def test_promotion_works_over_tls_with_auth_after_failed_attempts(page: Page, kind: str) -> None:
     source = cluster_of(kind, page.folder / "source", count=1, extra=["--bcrypt-cost=4"])
@@ -165,7 +163,6 @@ def test_promotion_works_over_tls_with_auth_after_failed_attempts(page: Page, ki
                 old.put("k", "the fence survives a crash")
 
 
-@pytest.mark.long
 def test_upgrading_etcd_makes_its_fence_safe(page: Page) -> None:
     (etcd,) = source = cluster_of("etcd", page.folder / "source", count=1, extra=["--bcrypt-cost=4"])
     standby, promote = cluster_of("trioetcd", page.folder / "standby", count=1), page.blocks("Promoting")[0].strip()
@@ -187,7 +184,6 @@ def test_upgrading_etcd_makes_its_fence_safe(page: Page) -> None:
             assert page.run('trioetcd put k new --prev-kv --endpoints "$STANDBY"') == "OK\nk\nv\n"
 
 
-@pytest.mark.long(when=lambda kind, remedy: (kind, remedy) != ("trioetcd", "stop"))
 @pytest.mark.parametrize(("kind", "remedy"), [("etcd", "stop"), ("trioetcd", "stop"), ("trioetcd", "rejoin")])
 def test_the_advice_after_a_promotion_ends_the_stale_reads(page: Page, kind: str, remedy: str) -> None:
     source = cluster_of(kind, page.folder / "source", count=1)
@@ -245,7 +241,6 @@ def test_a_standby_reports_lag_and_can_be_promoted_after_the_source_is_lost(page
             assert status == {"state": "promoted", "revision": 1_000_000_002, "promoted_revision": 2}
 
 
-@pytest.mark.long
 def test_kube_apiserver_fails_over_and_back_with_tls_and_auth(page: Page) -> None:
     first, second = (cluster_of("trioetcd", page.folder / name, count=1) for name in ("first", "second"))
     certificates, (port,) = secure(page, [*first, *second], user="root"), free_ports(1)
@@ -308,7 +303,6 @@ def test_a_second_standby_follows_the_promoted_one(page: Page) -> None:
             page.wait_for(lambda: "verified revision: 3\nerror: -" in page.run(status), "the new source to be followed")
 
 
-@pytest.mark.long(when=lambda command: command == "rejoin")
 @pytest.mark.parametrize("command", ["follow", "rejoin"])
 def test_an_unfinished_resync_leaves_its_space_to_the_next(page: Page, command: str) -> None:
     source = cluster_of("etcd", page.folder / "source", count=1)
@@ -341,7 +335,6 @@ def test_an_unfinished_resync_leaves_its_space_to_the_next(page: Page, command: 
                 page.wait_for(lambda: bool(copy.get("large/5", serializable=True).kvs), "the resync")
 
 
-@pytest.mark.long
 def test_a_standby_upgraded_from_release_0_3_0_keeps_replicating_and_can_resync(page: Page) -> None:
     source, standby, _ = thawed_clusters(page, "0.3.0", "standby_of_etcd")
     (port,) = free_ports(1)

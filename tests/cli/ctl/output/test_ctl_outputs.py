@@ -235,7 +235,6 @@ def test_only_addresses_lose_their_ports(tmp_path: Path) -> None:
     assert plain(output.encode(), server) == f'"MemberID" : ID "dbSize": SIZE "hash":{port}1 127.0.0.1:PORT'
 
 
-@pytest.mark.long(when=lambda kind, write_out: kind == "trioetcd" and write_out != "simple")
 @pytest.mark.parametrize("write_out", FORMATS)
 @pytest.mark.parametrize("kind", ["etcd", "trioetcd"])
 def test_commands_print_what_etcdctl_prints(pair: tuple[Server, Server], write_out: str) -> None:
@@ -291,7 +290,6 @@ lock l --ttl 99999999999
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["newest-etcd", "trioetcd"])
 def test_empty_and_failing_results_are_the_json_of_etcdctl(kind: str, tmp_path: Path) -> None:
     require("go")

@@ -128,7 +128,6 @@ def enter(terminal: int, line: str) -> None:
         shown += os.read(terminal, 4096)
 
 
-@pytest.mark.long(ci_cases=1)
 @pytest.mark.parametrize("shell", SHELLS)
 def test_tab_completed_words_reach_the_command_without_shell_expansion(
     shell: str, endpoint: str, tmp_path: Path
@@ -141,7 +140,6 @@ def test_tab_completed_words_reach_the_command_without_shell_expansion(
             assert (tmp_path / "arguments").read_text().split("\0")[:-1] == expected
 
 
-@pytest.mark.long(ci_cases=5)
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize(("name", "typed", "word"), [("etcdctl", "get val", "value"), ("etcdutl", "hashk", "hashkv")])
 def test_completion_works_under_the_names_of_etcd(
@@ -153,7 +151,6 @@ def test_completion_works_under_the_names_of_etcd(
     assert (tmp_path / "arguments").read_text().split("\0")[-2] == word
 
 
-@pytest.mark.long(ci_cases=3)
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
 @pytest.mark.parametrize(("before", "after"), [("`", "`"), ("`true; ", "`"), ('"`true; ', '`"'), ('"$(', ')"')])
 def test_a_tab_completed_key_is_not_executed_inside_a_command_substitution(
@@ -198,7 +195,6 @@ def test_completion_scripts_from_older_releases_get_only_words_that_need_no_shel
     assert CliRunner().invoke(main, prog_name="trioetcd", env=environment).stdout.strip() == offered
 
 
-@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("line", ["du title/", "ls title/", "top --once --interval 10ms", "member list -w table"])
 def test_tables_escape_control_characters(endpoint: str, line: str) -> None:
     shown = ctl(endpoint, *line.split())
@@ -206,7 +202,6 @@ def test_tables_escape_control_characters(endpoint: str, line: str) -> None:
     assert shown.replace("\n", "").isprintable()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     ["get --prefix title/", "role list", "role list -w json", "member list", "export", "member replace x http://x:1"],
@@ -225,7 +220,6 @@ def test_values_written_to_a_pipe_are_not_escaped(endpoint: str) -> None:
     assert ctl(endpoint, "get", "--prefix", "title/", "--print-value-only") == f"one\n\ttwo{SET_TITLE}\n"
 
 
-@pytest.mark.slow
 def test_member_add_prints_environment_variables_that_a_shell_can_safely_source(endpoint: str) -> None:
     added, _, variables = ctl(endpoint, "member", "add", "b", "--learner", "--peer-urls=http://127.0.0.1:1").split(
         "\n", 2

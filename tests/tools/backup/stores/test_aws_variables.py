@@ -49,7 +49,6 @@ def list_backup(variables: dict[str, str]) -> Result:
     return CliRunner().invoke(backup, ["list", "s3://bucket/a"], env=environment, catch_exceptions=False)
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("suffix", ["\n", " ", "\r\n"])
 def test_trailing_white_space_in_any_variable_is_ignored(
     server: HTTPServer, clean: dict[str, str], suffix: str

@@ -39,7 +39,7 @@ from trioetcd.tools.backup.stores import Outage, bucket
 from trioetcd.tools.backup.stores.bucket import Bucket
 from trioetcd.tools.standby.snapshots import read_position
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module")

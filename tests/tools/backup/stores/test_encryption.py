@@ -45,7 +45,6 @@ async def test_an_encrypted_backup_is_readable_only_with_the_matching_private_ke
         assert "is encrypted: pass the private key with --identity" in output
 
 
-@pytest.mark.slow
 async def test_the_age_of_a_backup_can_be_checked_without_the_private_key(
     autojump_clock: MockClock, archive: Backups, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -62,7 +61,6 @@ async def test_the_age_of_a_backup_can_be_checked_without_the_private_key(
     assert "000002.changes.age is missing" in archive.verify(1, "--max-age=1h")
 
 
-@pytest.mark.slow
 async def test_the_backup_lags_the_source_by_at_most_about_one_upload_interval(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -74,7 +72,6 @@ async def test_the_backup_lags_the_source_by_at_most_about_one_upload_interval(
         assert archive.generation(1).segment_count == 4
 
 
-@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["000001.changes.age", "000002.changes.age", "snapshot.db.age"])
 async def test_verify_and_restore_fail_on_a_truncated_file_and_report_its_path(
     autojump_clock: MockClock, archive: Backups, name: str
@@ -87,7 +84,6 @@ async def test_verify_and_restore_fail_on_a_truncated_file_and_report_its_path(
         assert f"{path} is damaged" in output
 
 
-@pytest.mark.slow
 async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_writes_plaintext(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
@@ -105,7 +101,6 @@ async def test_an_encrypted_backup_starts_a_new_generation_on_restart_and_never_
     assert archive.numbers() == [1]
 
 
-@pytest.mark.slow
 async def test_restore_requires_the_generation_flag_if_the_source_was_rolled_back_between_backup_runs(
     autojump_clock: MockClock, archive: Backups, pair: Pair
 ) -> None:
@@ -117,7 +112,6 @@ async def test_restore_requires_the_generation_flag_if_the_source_was_rolled_bac
     assert "choose one with --generation" in archive.restore(code=1)
 
 
-@pytest.mark.slow
 async def test_pruning_works_without_the_private_key_and_keeps_the_last_intact_snapshot(
     autojump_clock: MockClock, archive: Backups
 ) -> None:
