@@ -23,6 +23,7 @@ _SHARES = {
     "/opt/python": sys.base_prefix,
     "/opt/packages": sysconfig.get_path("purelib"),
     "/opt/source/trioetcd": str(REPOSITORY / "trioetcd"),
+    "/opt/source/tests": str(REPOSITORY / "tests"),
 }
 _MODULE_FOLDERS = ("drivers/virtio", "fs/9p", "fs/fscache", "fs/netfs", "net/9p")
 

@@ -1,6 +1,6 @@
 """Builds the image, and runs the manual's commands under Podman and on a real kubelet, while a client keeps writing.
 
-It needs root, cgroup v1, debootstrap, micromamba and Go, and is skipped without them. The first run downloads about
+It needs root, debootstrap, micromamba and Go, and is skipped without them. The first run downloads about
 1 GB into the tests' cache. It pulls no image, and changes nothing outside its own namespaces, cgroups and folder. If a
 check fails, that folder is kept, with the logs.
 """

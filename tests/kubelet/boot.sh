@@ -19,6 +19,11 @@ mount -t devpts -o X-mount.mkdir,newinstance,ptmxmode=666 none dev/pts
 
 # In a cgroup namespace, these mounts show only the node's own groups.
 for hierarchy; do
+  if [ "$hierarchy" = unified ]; then
+    mount -t cgroup2 none sys/fs/cgroup
+    sed -E 's/[^ ]+/+&/g' sys/fs/cgroup/cgroup.controllers >sys/fs/cgroup/cgroup.subtree_control
+    continue
+  fi
   mount -t cgroup -o "X-mount.mkdir,$hierarchy" none "sys/fs/cgroup/$hierarchy"
   for controller in $(echo "$hierarchy" | tr , ' '); do
     [ "$controller" = "$hierarchy" ] || ln -s "$hierarchy" "sys/fs/cgroup/$controller"

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from tests.harness.calls import wait_for
-from tests.harness.cgroups import child_cgroup, joining_command, own_cgroups
+from tests.harness.cgroups import child_cgroup, is_unified, memory_limits, namespace_commands, parent_cgroups
 from tests.harness.namespaces import network_of, require_namespaces
 from tests.harness.tiers import Unavailable, require
 from tests.kubelet.downloads import Downloads
@@ -16,12 +16,12 @@ from tests.kubelet.downloads import Downloads
 ADDRESS = "10.244.0.1"
 SECONDS_MAX = 1200.0
 
-_CONTROLLERS = {"blkio", "cpu", "cpuacct", "cpuset", "devices", "freezer", "memory", "pids"}
-_LIMITS = {
-    "memory.limit_in_bytes": "6G",
-    "cpu.shares": "4096",  # by default, all of the node's processes together would count as one
-}
-_NAMESPACES = ("--cgroup", "--ipc", "--mount", "--net", "--pid", "--uts")
+_CONTROLLERS = {"cpu", "cpuset", "memory", "pids"}
+if not is_unified():
+    _CONTROLLERS |= {"blkio", "cpuacct", "devices", "freezer"}
+# With the default weight, all of the node's processes together would count as one.
+_LIMITS = memory_limits(6 << 30) | {"cpu.shares": "4096", "cpu.weight": "400"}
+_NAMESPACES = ("--ipc", "--mount", "--net", "--pid", "--uts")
 _ENVIRONMENT = (
     "PATH=/opt/kubernetes:/opt/trioetcd/bin:/usr/local/bin:/usr/sbin:/usr/bin",
     "HOME=/var/lib",
@@ -41,8 +41,7 @@ nft 'add table ip probe; add chain ip probe out { type nat hook output priority 
 def require_kernel() -> None:
     """Raise `Unavailable` unless this machine can run a node."""
     require_namespaces()
-    if missing := _CONTROLLERS - {one for hierarchy in own_cgroups(_CONTROLLERS) for one in hierarchy.split(",")}:
-        raise Unavailable(f"the node needs cgroup v1, with writable hierarchies for {', '.join(sorted(missing))}")
+    parent_cgroups(_CONTROLLERS)
     if "overlay" not in Path("/proc/filesystems").read_text().split():
         raise Unavailable("the node needs overlayfs")
     require("ip"), require("nft")
@@ -57,7 +56,8 @@ class Node:
         self.logs = logs
         self.root = Path(f"/proc/{pid}/root")
         self.path("/source").mkdir()
-        self._enter = [*joining, "nsenter", f"--target={pid}", *_NAMESPACES, "env", "-i", "-C/source", *_ENVIRONMENT]
+        self._enter = [*joining, "nsenter", f"--target={pid}", "--cgroup", *_NAMESPACES]
+        self._enter += ["env", "-i", "-C/source", *_ENVIRONMENT]
         self._stack = stack
         self.exported: dict[str, str] = {}
         """Further variables for commands."""
@@ -114,9 +114,9 @@ def running_node(downloads: Downloads, folder: Path) -> Iterator[Node]:
     """Run the block in the network of a new node, whose files are in the empty `folder`."""
     (logs := folder / "logs").mkdir()
     with ExitStack() as cgroups, ExitStack() as daemons:
-        parents = own_cgroups(_CONTROLLERS)
+        parents = parent_cgroups(_CONTROLLERS)
         groups = {name: cgroups.enter_context(child_cgroup(parent, _LIMITS)) for name, parent in parents.items()}
-        joining = joining_command(groups.values())
+        creating, joining = namespace_commands(groups)
         boot = [
             "sh",
             Path(__file__).with_name("boot.sh"),
@@ -126,7 +126,7 @@ def running_node(downloads: Downloads, folder: Path) -> Iterator[Node]:
             ADDRESS,
             *groups,
         ]
-        command = [*joining, "unshare", *_NAMESPACES, "--fork", "--kill-child", "--propagation=private", *boot]
+        command = [*creating, "unshare", *_NAMESPACES, "--fork", "--kill-child", "--propagation=private", *boot]
         with subprocess.Popen(command, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:
             assert first.stdout.readline() == b"up\n", "the node did not start"
             with network_of(_child_of(first)):

@@ -1,18 +1,15 @@
 """Real members under a real memory limit."""
 
 import mmap
-import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.harness.cgroups import child_cgroup, joining_command, own_cgroups
+from tests.harness.cgroups import child_cgroup, joining_command, memory_limits, oom_kills, parent_cgroups
 from tests.harness.releases import earlier_command, extract_earlier_version
 from tests.harness.servers import Server, cluster_of, lone_member
-from tests.harness.tiers import Unavailable
 
-_OOM = "memory.oom_control"
 _ON_DISK = "/var/tmp"  # files on a tmpfs would count as the member's memory
 
 
@@ -21,7 +18,7 @@ def limited_members(
     count: int, limit_bytes: int, release: str | None, *flags: str
 ) -> Iterator[tuple[list[Server], Path]]:
     """Yield members that have not started, and the cgroup of the first. A limit of 0 is no limit."""
-    with TemporaryDirectory(dir=_ON_DISK) as folder, child_cgroup(_own_group(), _limits(limit_bytes)) as group:
+    with TemporaryDirectory(dir=_ON_DISK) as folder, _limited_group(limit_bytes) as group:
         members = cluster_of("trioetcd", Path(folder), count=count, extra=flags)
         members[0].wrapper = joining_command([group])
         if release is not None:
@@ -31,7 +28,7 @@ def limited_members(
         try:
             yield members, group
         finally:
-            print((group / _OOM).read_text())  # noqa: T201
+            print(f"The kernel has killed {oom_kills(group)} processes.")  # noqa: T201
 
 
 @contextmanager
@@ -40,30 +37,22 @@ def equal_members(count: int, limit_bytes: int, *, separate: int = 0) -> Iterato
 
     Fail if the kernel has killed any.
     """
-    with TemporaryDirectory(dir=_ON_DISK) as folder, child_cgroup(_own_group(), {}) as parent:
+    with TemporaryDirectory(dir=_ON_DISK) as folder, ExitStack() as stack:
         members = cluster_of("trioetcd", Path(folder), count=count)
         members += [lone_member("trioetcd", Path(folder, f"lone{number}")) for number in range(separate)]
-        groups = [parent / f"m{number + 1}" for number in range(len(members))]
+        groups = [stack.enter_context(_limited_group(limit_bytes)) for _ in members]
         for member, group in zip(members, groups, strict=True):
-            group.mkdir()
-            for name, value in _limits(limit_bytes).items():
-                (group / name).write_text(value)
             member.wrapper = joining_command([group])
         try:
             yield members
         finally:
-            killed = [group.name for group in groups if "oom_kill 0" not in (group / _OOM).read_text()]
-            assert not killed, f"the kernel has killed {killed}"
+            killed = [number for number, group in enumerate(groups, 1) if oom_kills(group)]
+            assert not killed, f"the kernel has killed members {killed}"
 
 
-def _own_group() -> Path:
-    if sys.platform != "linux" or not (parents := [*own_cgroups({"memory"}).values()]):
-        raise Unavailable("the check needs cgroup v1, with a writable hierarchy for memory")
-    return parents[0]
-
-
-def _limits(limit_bytes: int) -> dict[str, str]:
-    return {"memory.limit_in_bytes": str(limit_bytes or -1), "memory.swappiness": "0"}
+def _limited_group(limit_bytes: int) -> AbstractContextManager[Path]:
+    (parent,) = parent_cgroups({"memory"}).values()
+    return child_cgroup(parent, memory_limits(limit_bytes))
 
 
 def describe_usage(members: list[Server]) -> str:
