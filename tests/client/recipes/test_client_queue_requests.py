@@ -101,6 +101,22 @@ async def test_a_claim_that_returns_with_a_reused_lease_hides_nothing(autojump_c
             assert (value, trio.current_time() - started_at < 2) == (b"job", True)
 
 
+async def test_a_worker_that_moves_to_another_queue_renews_no_claim_that_returns(autojump_clock):
+    async with queues("job") as (_, client, _), trio.open_nursery() as nursery:
+        async with client.queue("q").work():
+            pairs = (await client.get("", prefix=True)).kvs
+        await client.txn(success=[put_op(pair.key, pair.value, lease=pair.lease) for pair in pairs])
+
+        async def idle():
+            async with client.queue("other").work():
+                pytest.fail("that queue is empty")
+
+        nursery.start_soon(idle)
+        await trio.sleep(1)
+        assert await client.queue("q").get(timeout=5) == b"job"
+        nursery.cancel_scope.cancel()
+
+
 async def test_one_idle_consumer_of_a_client_watches_and_another_takes_over(autojump_clock, sent):
     async def give_up():
         with pytest.raises(Empty):

@@ -61,7 +61,8 @@ class QueueState:
         self.contention = Contention()
         self.returns = Returns()
         self.receipts = Receipts()
-        self.leases = UnusedLeases()
+        self.leases: WeakValueDictionary[bytes, UnusedLeases] = WeakValueDictionary()
+        """By queue, because a worker notices a restored claim on its lease only in the queue that it reads."""
         self.hints: dict[bytes, Hints] = {}
         self.sequence = itertools.count()
         """Orders the delayed items that are put within one tick of the clock."""

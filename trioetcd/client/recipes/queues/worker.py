@@ -17,7 +17,7 @@ from trioetcd.api import messages as m
 from trioetcd.client.backoff import Backoff
 from trioetcd.client.blocks import Closed
 from trioetcd.client.errors import EtcdError, InvalidValue, LeaseLost, LeaseNotFound
-from trioetcd.client.operations.lease import Lease, LeaseReuse
+from trioetcd.client.operations.lease import Lease, LeaseReuse, UnusedLeases
 from trioetcd.client.operations.namespace import GuardKey
 from trioetcd.client.operations.txn import get_op, lease_of, mod_revision_of, put_op
 from trioetcd.client.operations.values import ValueType
@@ -63,7 +63,7 @@ class Worker[V]:
         while True:
             try:
                 with self._shutdown.interrupting() as exempt, queue.expecting_responses(deadline) as granting:
-                    reuse = LeaseReuse(queue.state.leases)
+                    reuse = LeaseReuse(queue.state.leases.setdefault(self._keys.name, UnusedLeases()))
                     async with queue.calls._lease_for("a claim in the queue", self._keys.name, ttl, reuse) as lease:  # noqa: SLF001 # the client's own recipe
                         has_waited, granting.deadline = True, math.inf
                         exempt()
