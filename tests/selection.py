@@ -9,7 +9,16 @@ import pytest
 
 from tests.costs import Meter, Recorder, function_of, read_costs
 from tests.harness.tiers import DEFERRED, PROVIDED_VARIABLE
-from tests.order import BUDGETS, by_function, cases_within, changed_paths, first_case, sort_cases
+from tests.order import (
+    BUDGETS,
+    CI_PROVIDES,
+    UNRECORDED,
+    by_function,
+    cases_within,
+    changed_paths,
+    first_case,
+    sort_cases,
+)
 
 _REACH = pytest.StashKey[str]()
 
@@ -59,6 +68,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         selected = cases_within(order, start, end)
         if config.option.budget == "ci":
             selected |= always  # `make test` may have reached some of them, and deferred them
+        elif config.option.budget == "release":
+            selected |= {case for case in always if costs.get(function_of(case), UNRECORDED).needs - CI_PROVIDES}
         config.stash[_REACH] = _describe_reach(order, end)
         if is_worker:
             config.workeroutput["reach"] = config.stash[_REACH]

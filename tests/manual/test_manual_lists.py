@@ -8,6 +8,7 @@ import yaml
 from tests.harness.servers import REPOSITORY
 
 
+@pytest.mark.always
 def test_bullets_that_follow_numbered_steps_are_a_list_of_their_own() -> None:
     markdown = pytest.importorskip("markdown", reason="no Markdown: `make docs` installs it")
     entries = yaml.safe_load((REPOSITORY / "mkdocs.yml").read_text())["markdown_extensions"]

@@ -33,7 +33,7 @@ def names_of(cases):
 
 
 def test_cheap_decisive_new_and_changed_cases_precede_one_case_of_every_function():
-    expected = ["cheap", "cheap", "decisive", "new", "new", "changed", "changed", "medium", "costly", "go"]
+    expected = ["cheap", "cheap", "decisive", "new", "new", "changed", "changed", "medium", "go", "costly"]
     assert names_of(sort())[:10] == expected
     assert sorted(sort()) == sorted(CASES)
 

@@ -61,7 +61,7 @@ def test_constraints_apply_beside_unhashable_metadata() -> None:
     kind: Any = Annotated[pydantic.PositiveInt, Unit("s")]
     with pytest.raises(InvalidValue, match="greater than 0"):
         decode_value(m.KeyValue(value=b"0"), kind)
-    with pytest.raises(ValueError, match="greater than 0"):
+    with pytest.raises(ValueError, match=r"cannot be stored.*Gt\(gt=0\)"):
         encode_value(0, kind)
 
 
