@@ -146,7 +146,9 @@ async def test_log_finds_a_deletion_and_reads_only_the_segments_in_its_time_rang
     heading, line = archive.log("app/", "--prefix", "--deletions").splitlines()
     assert heading == "generation-000002:"
     assert line.split() == [str(revision), rows[0]["time"], "delete", "3", "keys", "app/a", "to", "app/c"]
-    assert (archive.log("app"), archive.log("apple").count("1 key")) == ("", 2)
+    assert archive.log("apple").count("1 key") == 2
+    assert "--prefix" in archive.log("app")
+    assert archive.stdout == ""
     assert [json.loads(line)["revision"] for line in archive.log("k", "-w=json").splitlines()] == [*range(4, 207)]
 
 
