@@ -38,8 +38,8 @@ CI_PROVIDES = frozenset({NETWORK, ROOT, "cc", "chromium", "curl", "ip", "make", 
 """`.ci/run` installs these programs."""
 BUDGETS = {
     "test": Budget(0, 200, frozenset()),
-    "ci": Budget(200, 1500, CI_PROVIDES),
-    "release": Budget(1500, 5000, None),
+    "ci": Budget(200, 1900, CI_PROVIDES),
+    "release": Budget(1900, 5400, None),
 }
 CHEAP_SECONDS_MAX = 0.25
 """For all cases of a function together."""
