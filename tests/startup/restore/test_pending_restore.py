@@ -59,7 +59,8 @@ def members(server: Server) -> list[tuple[str, bool]]:
 
 
 def directory_flags(server: Server) -> list[str]:
-    return [one for one in server.command if one.startswith(("--name=", "--data-dir=", "--initial-advertise"))]
+    flags = (word for word in server.command if word.startswith(("--name=", "--data-dir=", "--initial-advertise")))
+    return [*{flag.partition("=")[0]: flag for flag in flags}.values()]  # `serve` takes the last of each
 
 
 def refusal(server: Server) -> str:
